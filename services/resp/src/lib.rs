@@ -1,13 +1,19 @@
-//! The front: a stateless proxy for Redis clients, on the client crate (`docs/design/redis.md`).
+//! The front: a stateless proxy that lets Redis clients use the cluster (`docs/design/redis.md`). To the
+//! cluster, a front is an ordinary user of the client crate.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! `protocol` reads requests and writes replies. `commands` are functions on a `data::Keyspace`, which
-//! holds what a transaction has read and will write. `core` runs them as transactions of the cluster.
-//! `shell` has the sockets, the clock and Lua. `client` connects to a front or to another Redis server.
+//! | module | its job |
+//! |---|---|
+//! | `shell` | owns the sockets, the clock and the Lua interpreter |
+//! | `protocol` | parses requests and encodes replies |
+//! | `core` | runs commands as operations and transactions of the cluster; start reading here |
+//! | `commands` | implements each Redis command as a plain function on a `data::Keyspace` |
+//! | `data` | has the stored formats, and the `Keyspace`: what a transaction has read and will write |
+//! | `client` | connects to a front or to a Redis server, as a Redis client does |
 #![forbid(unsafe_code)]
 
-// It does IO, so it belongs to the shell. It is declared here to build without the rest of that.
+// `client` does IO, so its file is in `shell/`. It is declared here so that it builds without the shell.
 #[cfg(feature = "client")]
 #[path = "shell/redis_client.rs"]
 pub mod client;

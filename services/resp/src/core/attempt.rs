@@ -1,8 +1,8 @@
-//! One attempt of a transaction: it runs commands on a keyspace, and passes the changes on.
+//! One attempt of a transaction: runs the commands on a keyspace, and passes their changes to the commit.
 //!
-//! Commands are plain functions that cannot wait, but they learn only while they run which objects
-//! they need. So a command stops at a missing object, and runs again after a fetch. An `HSET` on a
-//! hash with two levels of parts, none of them cached, goes like this:
+//! Commands are plain functions that cannot wait, but they learn only while they run which objects they need.
+//! So a command stops at a missing object, and runs again from its start after a fetch. An `HSET` on a hash
+//! with two levels of parts, none of them cached, goes like this:
 //!
 //! ```text
 //!  fetch the root -> run: misses part 9 -> fetch -> run: misses part 4 -> fetch -> run -> commit
@@ -51,19 +51,20 @@ pub struct JobAttempt<'a, H: FrontHost> {
     pub(super) transaction: &'a mut H::Transaction,
     /// The read set and the pending writes.
     pub keyspace: Keyspace,
-    /// The clock to which the deadlines in the keyspace refer.
+    /// The clock to which the expiry times in the keyspace refer.
     pub(super) clock: SteadyClock,
     pub(super) timing: AttemptTiming<'a>,
     /// The number of keys read.
     pub(super) keys: usize,
-    /// The number of free-list parts read.
+    /// How many further free lists to prefetch when a command next misses one. A *free list* holds a
+    /// collection's unused part numbers.
     pub(super) free_lists: usize,
     /// The bytes of its replies.
     replied: usize,
-    /// Whether it may run on cached keys, and keeps those that it reads.
+    /// Whether the attempt may take keys from the key cache, and adds the keys that it reads to that cache.
     pub(super) uses_cache: bool,
     pub(super) cache_updates: CacheUpdates,
-    /// The jobs behind the running one.
+    /// The jobs that follow the running job.
     pub(super) later_jobs: &'a [SubmittedJob],
     pub(super) read_ahead: ReadAhead,
     /// The keys that were read because a script may need them.
@@ -124,7 +125,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         jobs: &'a [SubmittedJob],
         refusals: &Refusals,
     ) -> Result<JobResults, CommandFault> {
-        // Without a change, verifying a cached key costs as much as reading it.
+        // Only jobs that write gain from the key cache. Their commit verifies the cached keys on the way, but
+        // a read-only attempt would need a round trip for that, just as for a read.
         self.uses_cache = jobs.iter().any(|submitted| submitted.job.may_write())
             && jobs.iter().all(|submitted| submitted.job.watched.is_empty());
         let mut predicted = Vec::new();
@@ -144,7 +146,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 .filter(|step| step.publishes())
                 .for_each(|step| self.keyspace.expect_message(&step.request[1]));
         }
-        // Guesses count towards the limit on keys, so a large transaction does without them.
+        // Predicted keys count towards the transaction's limit on keys, so a large transaction prefetches
+        // none.
         if self.keyspace.needs.keys.len() < MAX_TRANSACTION_KEYS / 2 {
             predicted.iter().for_each(|db_key| self.keyspace.want(db_key.clone()));
             self.prefetched = predicted;
@@ -170,7 +173,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(all)
     }
 
-    /// Runs the first jobs, until they have taken long or their replies are large.
+    /// Runs jobs in order, and returns their results. Stops early once the jobs have taken [`GROUP_TIME`], or
+    /// their replies exceed [`GROUP_REPLIES`].
     async fn run_jobs(
         &mut self,
         jobs: &'a [SubmittedJob],
@@ -178,12 +182,12 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     ) -> Result<JobResults, CommandFault> {
         let mut all = JobResults::with_capacity(jobs.len());
         let began = self.timing.slice_began;
-        // The jobs below this index belong to a batch that has failed.
+        // The jobs below this index belong to a batch that has failed, so they run one by one.
         let mut unbatched = 0;
         while let rest @ [submitted, ..] = &jobs[all.len()..] {
             // The first job always runs, so that each transaction makes progress.
             if !all.is_empty() {
-                // This time is at most one slice old, and saves reading the clock.
+                // The start of the time slice is recent enough, and saves reading the clock for each job.
                 let now = self.timing.slice_began;
                 if self.replied > GROUP_REPLIES || now.since(began) > GROUP_TIME {
                     break;
@@ -238,7 +242,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(self.keyspace.meter.hold(reply.memory())?)
     }
 
-    /// Removes hints, and unused keys that were prefetched for scripts, from the read set.
+    /// Removes keys from the read set, so that a change of them causes no conflict. These are the *hints*,
+    /// such as the subscriber counts for `PUBLISH`, and the keys that were prefetched for scripts but never
+    /// used.
     async fn ignore_unused(&mut self, jobs: &[SubmittedJob]) -> Result<(), CommandFault> {
         for (db, key) in std::mem::take(&mut self.keyspace.hints) {
             let table = self.table(&User::Trusted, db, Rights::READ).await?;
@@ -263,8 +269,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
 
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
         for (db_key, stamp) in &job.watched {
-            // An earlier job of this transaction may have changed the key, which no stamp shows
-            // yet.
+            // An earlier job of this transaction may have changed the key. That change is not committed yet,
+            // so the key's stamp does not show it.
             if self.keyspace.is_changed(db_key) {
                 return Ok(None);
             }
@@ -292,7 +298,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                     self.pause().await?;
                     Reply::Null
                 }
-                // The connection answers these after the commit.
+                // The connection itself runs commands such as `CLIENT` and `INFO`, after the commit.
                 Runner::Session(_) => Reply::Null,
             };
             self.charge_reply(&reply)?;
@@ -301,20 +307,22 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(Some((replies, self.keyspace.db)))
     }
 
-    /// Whether a key that was fetched is a hash in which a field has expired since its last change.
+    /// Whether a fetched key is a hash with an expired field whose expiry the hash does not record yet. For
+    /// `WATCH`, that counts as a change.
     pub(super) async fn has_new_expiry(&mut self, db_key: &DbKey) -> Result<bool, CommandFault> {
         loop {
             let found = self.keyspace.atomically(None, |keyspace| keyspace.has_new_expiry(db_key));
             self.keyspace.meter.check()?;
             match found {
                 Err(Stop::Missing) => Box::pin(self.fetch()).await?,
-                // The commands that use a damaged hash report that.
+                // Ignore an error here. If the hash is damaged, the commands that use it report the damage.
                 found => return Ok(found.unwrap_or(false)),
             }
         }
     }
 
-    /// Checks that the user may make the changes so far, so that no script runs for a commit that must fail.
+    /// Checks that the user has the rights for the changes so far. That avoids running a script in a
+    /// transaction whose commit must fail.
     async fn check_rights(&self) -> Result<(), CommandFault> {
         for db in (0..DATABASES).filter(|db| self.keyspace.changes_database(*db)) {
             self.table(self.user, db, Rights::WRITE).await?;
@@ -322,7 +330,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(())
     }
 
-    /// The table of a database on which `user` has these rights.
+    /// Opens the table of a database. Fails if `user` lacks these rights on it.
     pub(super) async fn table(
         &self,
         user: &User,
@@ -341,7 +349,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         if command.database == Some(DatabaseUse::ListsChannels) {
             Box::pin(self.table(self.user, CHANNELS, Rights::READ)).await?;
         }
-        // `TIME` has no keys, so commands with keys need not read the clock.
+        // Only `TIME` needs this clock, and it has no keys. So commands with keys skip the reading.
         if command.keys == Keys::None {
             let time = self.front.master_clocks.cluster_time(&*self.front.host);
             self.keyspace.clock_micros = self.front.clock.read(time);
@@ -366,8 +374,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(self.transaction.stamp(&table.handle, key).await?)
     }
 
-    /// Gives the changes to the transaction. The keys that have `only_expired` take no memory, and no right
-    /// of the user.
+    /// Passes the changes of the keyspace to the transaction.
+    ///
+    /// `only_expired` has the hashes whose only change records that fields have expired. Even a read makes
+    /// such a change, so it must work in a full cluster, and for a user who may not write.
     async fn write(&mut self, only_expired: &BTreeSet<DbKey>) -> Result<(), CommandFault> {
         let only_reads =
             !only_expired.is_empty() && self.keyspace.changes().count() == only_expired.len();
@@ -380,8 +390,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 host.pause().await;
             }
             let is_part = part_of(key).is_some();
-            // This is safe before the commit: if that fails, no stored parent names the part's
-            // stamp.
+            // Caching the part before the commit is safe. If the commit fails, no stored parent has the
+            // part's new stamp, so no command uses the cached copy.
             if is_part && let ObjectChange::Put(part) = change {
                 self.front.parts.keep(db_key, &part.value);
             }

@@ -1,18 +1,20 @@
-//! Runs consecutive jobs that add to one collection as a *batch*. They share the fetches of their parts,
-//! and the writes of their nodes.
+//! Runs consecutive jobs that add to the same collection as a *batch*, such as 50 `RPUSH`es to one list. The
+//! batch opens the collection once. So its commands share the fetches of parts, and the writes of nodes.
 //!
 //! # Invariants
-//! 1. A batch gives the replies that its commands would give one by one. If one of them fails, the batch
-//!    changes nothing, and they do run one by one (rule `batch-whole-or-singly`).
+//! 1. A batch gives the replies that its commands would give one by one. If one command fails, the batch
+//!    changes nothing, and the caller runs the commands one by one (rule `batch-whole-or-singly`).
 
 use super::jobs::SubmittedJob;
 use super::{CommandFault, FrontHost, JobAttempt, Step};
 use crate::data::{CommandResult, KeyType, Keyspace, Stop, run_on_open_collection};
 use crate::protocol::Reply;
 
-/// Bytes of the requests of a batch. It runs without a pause, so this keeps it near one time slice.
+/// Maximum bytes of the requests in a batch. A batch never yields to other connections while it computes, so
+/// this limit keeps its running time near one time slice.
 const MAX_BATCH_BYTES: usize = 16 << 10;
-/// Fetches after which a batch gives up, because all its commands run again after each.
+/// Maximum number of fetches for a batch. All its commands run again after each fetch, so a batch that needs
+/// more fetches gives up.
 const MAX_FETCHES: usize = 8;
 
 /// Two or more jobs, each a single command that adds to the same collection.
@@ -28,7 +30,7 @@ fn batchable(submitted: &SubmittedJob) -> Option<&Step> {
 }
 
 impl<'j> CommandBatch<'j> {
-    /// The batch with which these jobs begin, if there is one.
+    /// The batch at the start of `jobs`, if at least two jobs there can form one.
     pub(super) fn of(jobs: &'j [SubmittedJob]) -> Option<Self> {
         let first = batchable(jobs.first()?)?;
         let kind = first.command.adds_to?;
@@ -50,8 +52,8 @@ impl<'j> CommandBatch<'j> {
         self.jobs.len()
     }
 
-    /// Runs its first commands, and returns their replies. With `None` nothing has changed, and they must
-    /// run one by one.
+    /// Runs the batch, or its first commands, and returns their replies. `None` means that nothing has
+    /// changed, and the caller must run the commands one by one.
     pub(super) async fn run<H: FrontHost>(
         &self,
         attempt: &mut JobAttempt<'_, H>,

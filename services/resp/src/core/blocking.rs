@@ -1,9 +1,11 @@
-//! Runs a blocking command: it makes an attempt, parks in its wait lists, and retries when woken.
+//! Runs a blocking command, such as `BLPOP`. Each attempt is an ordinary job that does not block. If an
+//! attempt finds nothing, the client parks in the [wait lists](super::wait_lists) of its keys, and retries
+//! when it is woken.
 //!
 //! # Invariants
-//! 1. A running attempt is never cancelled. A timeout, a disconnect and the front's shutdown take
-//!    effect only between attempts (rule `finish-every-pop`).
-//! 2. An element whose client disconnects during the commit is put back (rule `finish-every-pop`).
+//! 1. A running attempt is never cancelled, because its commit may pop an element. A timeout, a disconnect
+//!    and the front's shutdown take effect only between attempts (rule `finish-every-pop`).
+//! 2. If the client disconnects during the commit, the popped element is put back (rule `finish-every-pop`).
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -36,7 +38,7 @@ pub(super) struct BlockedClient<'a, H: FrontHost> {
 }
 
 impl<H: FrontHost> BlockedClient<'_, H> {
-    /// Runs the command to its reply. With `None` the connection must close without one.
+    /// Runs the command until it has a reply. `None` means that the connection must close without a reply.
     pub(super) async fn run(
         &self,
         step: &Step,
@@ -63,7 +65,8 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         reply
     }
 
-    /// Lets the connection find out whether a client whose stream has ended still reads.
+    /// Finds out whether a client that has stopped sending still reads. The connection sends one byte, and
+    /// this function waits for the TCP reset that a closed socket returns.
     async fn probe_client(&self) {
         self.caller.input.set(ClientInput::Probing);
         let reset = self.caller.signal.until(|| self.caller.is_disconnected.get());
@@ -96,7 +99,8 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         while !is_cancelled() {
             ticket.begin_attempt();
             match self.run_attempt(caller, step.clone()).await? {
-                // An attempt skips the keys of a disconnected client, so the next is woken.
+                // An attempt pops nothing for a client that has left, so an element may still be there.
+                // Leaving without parking makes the ticket wake the next client.
                 Reply::Null | Reply::NullArray if is_cancelled() => break,
                 Reply::Null | Reply::NullArray => caller.blocking.set(BlockingStage::Blocked),
                 reply => return Ok(Some(reply)),
@@ -132,7 +136,8 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         Ok(results.remove(0)?.and_then(|(mut replies, _)| replies.pop()).into())
     }
 
-    /// Resolves each `$` once, so that no entry is missed between two attempts.
+    /// Replaces each `$` of an `XREAD` by the stream's current last id. If each attempt resolved `$` anew, it
+    /// would miss the entries that were added since the attempt before.
     async fn resolve_ids(&self, request: &mut Request) -> Result<(), CommandFault> {
         let step = Step { command: &RESOLVE_IDS, request: request.clone() };
         match self.run_attempt(self.caller, step).await? {
@@ -152,7 +157,7 @@ impl<H: FrontHost> BlockedClient<'_, H> {
     async fn put_back(&self, request: Request) {
         let host = &self.front.host;
         let until = host.now() + POP_COMMIT_TIMEOUT;
-        // The client's own caller is cancelled, so its job would be skipped.
+        // Use a new `Caller`, because an attempt skips the jobs of a client that has left.
         let internal = Rc::new(Caller::default());
         internal.blocking.set(BlockingStage::FirstAttempt);
         let why = loop {

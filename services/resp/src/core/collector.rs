@@ -1,14 +1,15 @@
-//! Scans the registry for unused collections that no master has reported to a
-//! [reclaimer](super::reclaimer). Masters lose their lists of orphans in a crash.
+//! The *collector* finds the garbage that the [reclaimer](super::reclaimer) misses. A master remembers
+//! deleted collections only in its memory, and forgets them in a crash. So the collector scans the registry,
+//! which lists all collections with parts, and checks whether each key still uses its collection.
 //!
 //! # Invariants
-//! 1. A load writes the parts before their key, so they look like garbage for a while. An entry is
-//!    therefore collected at once only if it has its table's *mark*, which it gets when the key exists.
-//!    An entry without the mark first waits for [`GRACE`].
+//! 1. A load writes the parts before their key, so they look like garbage for a while. A registry entry
+//!    therefore gets its table's *mark* only once the key exists. An unused collection with the mark is
+//!    removed at once. Without the mark, the collector first waits for [`GRACE`].
 //!
 //! # Pace
-//! To read a long registry, masters go through their whole index. So the collector sleeps 20 times
-//! as long as each page took.
+//! To scan a long registry, masters go through their whole index. So the collector sleeps 20 times as long as
+//! each page took.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,19 +25,23 @@ use crate::data::{REGISTRY, Registration, part_key};
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of idle time to working time. The collector idles after each page of the registry.
 const COOLDOWN_FACTOR: u32 = 20;
-/// Maximum cooldown. A slower step has waited for a recovery, and has caused no load.
+/// Maximum idle time after a step. A step that would need more has waited for a recovery, and has caused no
+/// load.
 const MAX_COOLDOWN: Duration = Duration::from_secs(2);
 /// Objects that are read in one round trip.
 const BATCH_SIZE: usize = 128;
-/// How long an entry without its table's mark waits for its key.
+/// How long the collector keeps an unused collection whose entry has no mark, in case a load still writes its
+/// key.
 pub(super) const GRACE: Duration = Duration::from_secs(24 * 3_600);
-/// The time to live that an unmarked entry gets when its grace period begins.
+/// The time to live that an unmarked entry gets when its grace period begins. It serves as a timer: the grace
+/// period is over when the time to live has dropped by [`GRACE`].
 pub(super) const UNMARKED_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// An entry of the registry, with the id of its collection.
 type ScannedEntry = (u64, Bytes, Object);
 
-/// The mark that distinguishes a table from its namesakes in other clusters, or at other times.
+/// The mark of a table. It differs from the mark of a table with the same name in another cluster, or of a
+/// table that was dropped. So a registry entry that was copied from elsewhere counts as unmarked.
 pub(super) fn mark<H: FrontHost>(host: &H, table: &HostTable<H>) -> [u8; 8] {
     Registration::table_mark(&host.key_hasher(), table.id)
 }

@@ -1,4 +1,4 @@
-//! The tables behind the databases, and the rights on them.
+//! Maps each Redis database to its table, caches the open tables, and checks the users' rights on them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use super::notifications::Notifications;
 use super::{CommandFault, FrontHost, HostTable};
 use crate::data::{CHANNELS, PartPlacement, REGISTRY, client_key};
 
-/// The pause before the coordinators are asked again whether a cached table still has its name.
+/// Backoff before the front asks the coordinators again whether a cached table was replaced.
 const RECHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// The identity whose rights a connection has.
@@ -72,14 +72,16 @@ impl<H: FrontHost> Databases<H> {
         }
     }
 
-    /// Updates the cluster's rights and blocked names.
+    /// Takes over the cluster's latest rights and blocked names.
     pub fn follow(self: &Rc<Self>, access: Access) {
         if self.access.borrow().as_ref() == Some(&access) {
             return;
         }
         self.access.replace(Some(access));
         self.permissions.borrow_mut().clear();
-        // The grants may be on new tables of the same names, and a refused command never finds out.
+        // A table may have been replaced by a new one of the same name, and the grants then name the new
+        // table's id. The front would refuse commands by the old id, and never reach the master that could
+        // report the drop. So look up each cached table again.
         self.was_invalidated.set(true);
         for db in 0..=CHANNELS {
             if let Some(table) = self.known(db) {
@@ -88,8 +90,8 @@ impl<H: FrontHost> Databases<H> {
         }
     }
 
-    /// Invalidates the cached tables if `cached` is no longer the table of `db`. Until that is known, they
-    /// stay in use, because commands must go on while no coordinator answers.
+    /// Invalidates the cached tables if `cached` is no longer the table of `db`. The tables stay in use until
+    /// the coordinators answer, because commands must go on without coordinators.
     async fn recheck(self: Rc<Self>, db: u8, cached: TableId) {
         loop {
             match self.host.open_table(&table_name(db), false).await {
@@ -108,7 +110,8 @@ impl<H: FrontHost> Databases<H> {
         self.was_invalidated.set(true);
     }
 
-    /// Runs `work`, and retries once if a table was dropped. A new table may have its name.
+    /// Runs `work`. If a table was dropped, reopens the tables and retries once, because a new table may have
+    /// the same name.
     pub(crate) async fn with_fresh_tables<T, F: Future<Output = Result<T, CommandFault>>>(
         &self,
         work: impl Fn() -> F,
@@ -129,7 +132,7 @@ impl<H: FrontHost> Databases<H> {
         self.tables.borrow_mut()[usize::from(db)].insert(Rc::new(table)).clone()
     }
 
-    /// Keeps a table that this front has created.
+    /// Caches a table that this front has created.
     async fn keep_new(&self, db: u8, table: HostTable<H>) -> Rc<HostTable<H>> {
         self.notifications.follow_new_table(db, &table).await;
         self.keep(db, table)
@@ -167,8 +170,8 @@ impl<H: FrontHost> Databases<H> {
         }
     }
 
-    /// Opens a database that is about to get an eviction policy. A new one is spread from its start, because
-    /// one master would evict while the others are still empty.
+    /// Opens a database that is about to get an eviction policy. A new table is not kept together with the
+    /// other databases, because their one master would evict keys while the other masters are still empty.
     #[cfg(feature = "shell")]
     pub(crate) async fn open_cache(
         &self,
@@ -222,7 +225,7 @@ impl<H: FrontHost> Databases<H> {
         self.check(user, db, table, Rights::READ).is_ok()
     }
 
-    /// Records a policy that this front has set, until the coordinators report it.
+    /// Caches an eviction policy that this front has set, until the coordinators report it.
     pub fn record_eviction(&self, table: TableId, policy: EvictionPolicy) {
         if let Some(access) = &mut *self.access.borrow_mut() {
             let _ = access.set_eviction(table, policy);
@@ -240,12 +243,13 @@ impl<H: FrontHost> Databases<H> {
         self.known(db).is_some_and(|table| !self.limits_of(table.id).1.is_none())
     }
 
-    /// Whether the cluster refuses the name of this user.
+    /// Whether an operator has blocked this user.
     pub fn blocks(&self, user: &User) -> bool {
         self.check(user, 0, None, Rights::NONE).is_err()
     }
 
-    /// Whether the cluster refuses this name.
+    /// Whether an operator has blocked this name. Until the front has got the cluster's rights, every name
+    /// counts as blocked.
     pub fn is_blocked(&self, name: &str) -> bool {
         let holder = Holder::User(name.to_owned());
         self.access.borrow().as_ref().is_none_or(|access| access.blocked().contains(&holder))
@@ -284,7 +288,8 @@ impl<H: FrontHost> Databases<H> {
 
 impl<H: FrontHost> PartPlacement for Databases<H> {
     fn home_of(&self, db: u8, key: &[u8]) -> Option<ServerId> {
-        // Near a quota, each master evicts for its own writes, so the data should lie evenly.
+        // The parts of a table with a quota have no home. Near the quota, each master evicts to make room for
+        // its own writes, so the data should be spread evenly.
         let table = self
             .known(db)
             .filter(|table| !table.is_on_one_master() && self.limits_of(table.id).0.is_none())?;

@@ -1,11 +1,14 @@
-//! A front's part in eviction (`docs/design/eviction.md`). Where most bytes are in parts, it tells the masters
-//! how many keys to evict.
+//! The front's share of eviction (`docs/design/eviction.md`).
 //!
-//! If most bytes are in parts, a master cannot tell how much an eviction frees. The fronts then ask
-//! all masters for their counts, and tell each how many keys to evict. No part can be removed while
-//! a tablet is down, so the room for a crash must not be used up. While a master is more than 1/32
-//! too full, a front therefore delays the replies of large writes, by up to 1 s. A write that is
-//! larger than the whole quota fails, and evicts nothing.
+//! A master normally evicts by itself. But evicting a collection removes only its root, and its parts stay
+//! until a front removes them. So if most bytes are in parts, a master cannot tell how much an eviction
+//! frees. It then only reports its *excess*: the bytes that it wants freed. A front gathers the counts of all
+//! masters, and tells each master how many keys to evict. With an excess of 2 %, a master with 1,000
+//! evictable keys is told to evict 20.
+//!
+//! No part can be removed while a tablet is down, so writes must not use up the memory that a recovery needs.
+//! While a master is more than 1/32 too full, the front therefore delays the replies of large writes, by up
+//! to 1 s. A write that is larger than the whole quota fails, and evicts nothing.
 //!
 //! # Invariants
 //! 1. Keys are evicted only after the garbage is removed, so the masters' counts show live data.
@@ -38,10 +41,11 @@ const LARGE_GROWTH: u64 = 8 << 10;
 /// Maximum delay of such replies.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 
-/// The bytes that changes add to the databases with a policy.
+/// The bytes that an attempt adds to databases with an eviction policy. A database that grows by less than
+/// [`LARGE_GROWTH`] does not count.
 ///
 /// # Errors
-/// If they exceed a whole quota, so that even evicting all keys would not help.
+/// If the growth of a database exceeds its whole quota, so that even evicting all keys would not help.
 pub(super) fn evicting_growth<H: FrontHost>(
     databases: &Databases<H>,
     keyspace: &Keyspace,
@@ -58,7 +62,7 @@ pub(super) fn evicting_growth<H: FrontHost>(
     Ok(sum)
 }
 
-/// For each database, whether its eviction is behind. That is backpressure on large writes.
+/// For each database, whether its eviction lags behind the writes. Large writes wait while any database lags.
 #[derive(Debug, Default)]
 pub(super) struct EvictionLag([Cell<bool>; DATABASES as usize]);
 
@@ -76,8 +80,8 @@ impl EvictionLag {
     }
 }
 
-/// Lets the masters evict this share of their candidates, and removes the parts of those keys. Returns
-/// whether any key has gone.
+/// Tells the masters to evict this fraction of their evictable keys, and removes the parts of those keys.
+/// Returns whether any key was evicted.
 pub(super) async fn evict<H: FrontHost>(
     front: &FrontCore<H>,
     db: u8,
@@ -113,19 +117,22 @@ pub(super) fn max_excess(usage: &UsageOfMasters) -> Option<(f64, Scarcity)> {
     excesses.max_by(|left, right| left.0.total_cmp(&right.0))
 }
 
-/// Limits a master's `excess`, as a fraction, by the counts of all masters. A master holds any part of
-/// a table with this `quota`, and learns late what was freed on the others.
+/// Caps the fraction `excess` that one master has reported by the excess of the whole table over its `quota`.
+/// One master's view can be too high: it may hold any share of the table, and learns late what other masters
+/// have freed. Returns `None` if the table needs no eviction.
 pub(super) fn excess_of_table(usage: &UsageOfMasters, excess: f64, quota: u64) -> Option<f64> {
     let total = usage.counts().bytes;
     let of_masters = usage.masters.iter().filter_map(|master| Some(master.excess?.0));
-    // The excess of a master can also be a write that waits for memory.
+    // A master's excess can also be the size of a write that waits for room. It counts if that write would
+    // take the table over its quota.
     let waiting = of_masters.filter(|bytes| total.saturating_add(*bytes) > quota).max();
     let above = total.saturating_sub(quota - quota / QUOTA_HEADROOM_WITH_PARTS);
     let bytes = above.max(waiting.unwrap_or(0));
     (bytes > 0).then(|| excess.min(bytes as f64 / total.max(bytes) as f64))
 }
 
-/// The task for each master that evicts this fraction of the bytes, if keys are of average size.
+/// One eviction task for each master. Together they evict the fraction `share` of the bytes, if the evicted
+/// keys are of average size.
 fn eviction_tasks(
     usage: &UsageOfMasters,
     share: f64,
@@ -134,7 +141,8 @@ fn eviction_tasks(
 ) -> Vec<EvictionTask> {
     let keys = usage.masters.iter().map(|master| candidates(master, scarcity).keys);
     let share = share.max(1.0 / keys.clone().sum::<u64>().max(1) as f64);
-    // The fractions are carried from master to master, so the sum is right even for a single key.
+    // Carry each rounding remainder to the next master. Otherwise three masters that should each evict a
+    // third of a key would evict nothing.
     let mut carried = Rng::with_seed(seed).f64();
     let each = keys.map(|keys| {
         let keys = carried + share * keys as f64;

@@ -13,11 +13,11 @@ use crate::protocol::Reply;
 pub enum CommandFault {
     /// The cluster client has returned an error.
     Cluster(Error),
-    /// The text of the error. Nothing was changed.
+    /// The front has refused the command, with this error text. Nothing was changed.
     Refused(String),
     /// A memory or work limit was exceeded. Nothing was changed, as with the variants below.
     Exceeded(Exceeded),
-    /// This deadline has passed.
+    /// The front's `--deadline`, which has this length, has passed.
     Late(Duration),
     /// The Redis client has disconnected.
     Abandoned,
@@ -38,7 +38,8 @@ impl From<Error> for CommandFault {
 }
 
 impl CommandFault {
-    /// Whether nothing was changed, and one command of a group may be the cause.
+    /// Whether nothing was changed, and a single job of the group may be the cause. Bisecting the group can
+    /// then let the other jobs succeed.
     pub(super) fn may_be_job_specific(&self) -> bool {
         use Error::{Crowded, Denied, OutOfMemory, Overflow, QuotaExceeded, TransactionTooLarge};
         matches!(

@@ -1,8 +1,14 @@
-//! Fetches the keys, parts and listings that the commands of an attempt have missed.
+//! Fetches what the commands of an attempt have missed: keys, parts, listings of keys, and clocks.
+//!
+//! The commit validates only keys, and not parts. That is enough, because every change of a collection also
+//! changes the root in its key. Each parent node stores the random *stamp* of its child, so a part with the
+//! expected stamp belongs to the root that was read.
 //!
 //! # Invariants
-//! 1. Keys are read in the transaction, and parts outside it. A part without the stamp that its
-//!    parent names may be newer than its key, so the attempt then validates even a single read.
+//! 1. Keys are read in the transaction, and parts outside it.
+//! 2. If a part lacks the expected stamp, another front may have changed the collection since the key was
+//!    read. The attempt then validates its reads, even if it has read only one key. So the client sees a
+//!    retry, and no false report of damage.
 
 use ramkeep_client::Error;
 use ramkeep_wire::access::Rights;
@@ -77,7 +83,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         Ok(())
     }
 
-    /// The keys to read ahead if a script waits for this one.
+    /// The further keys to prefetch when the running script has missed this key (`read_ahead.rs`).
     fn keys_after(&mut self, missed: &DbKey) -> Vec<DbKey> {
         let running = self.timing.running.and_then(|running| running.job.script());
         let has_few_keys = self.keys < MAX_TRANSACTION_KEYS / 2;
@@ -93,7 +99,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         ahead
     }
 
-    /// Takes a key from the cache, if this is the first attempt. Returns `None` if it must be read.
+    /// Supplies a key from the key cache. Only the first attempt does so, because a stale entry may have
+    /// caused the retry. Returns `None` if the key must be read.
     fn assume_cached(&mut self, db_key: &DbKey) -> Option<()> {
         let (db, key) = db_key;
         let databases = &self.front.databases;
@@ -139,7 +146,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
                     (Some(part), Some(stamp)) if has_stamp(&part.value, *stamp) => {
                         self.front.parts.keep_copy(db_key, &part.value);
                     }
-                    // The part may be newer than its key.
+                    // The part may be newer than the root that was read (invariant 2).
                     _ if checks_parts => self.transaction.check_every_read(),
                     _ => {}
                 }
@@ -168,8 +175,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         Ok(())
     }
 
-    /// Prefetches as many further free lists as the attempt has needed so far, because each miss
-    /// reruns the command.
+    /// Follows the chain of free lists from `db_key`, and prefetches as many lists as the attempt has needed
+    /// so far. Each miss reruns the whole command, so the doubling keeps the number of reruns small.
     async fn read_free_lists(&mut self, mut db_key: DbKey) -> Result<(), CommandFault> {
         for _ in 0..self.free_lists {
             let list = self.keyspace.fetched(&db_key);

@@ -1,19 +1,21 @@
-//! Removes the parts of large collections whose keys were removed, overwritten or have expired.
-//! Many collections are removed concurrently, so they share round trips and disk syncs.
+//! Removes the parts of large collections whose keys were removed, overwritten or have expired. Many
+//! collections are removed concurrently, so they share round trips and disk syncs.
 //!
-//! `DEL`, expiry and eviction remove only the root, so they cost the same at any size. For a list with
-//! 300 parts, this is left to do:
+//! `DEL`, expiry and eviction remove only the root, so they cost the same at any size. For a list with 300
+//! parts, these steps remain:
 //!
-//! ```text
-//!  part 0 names the key -> the key lacks this id -> 3 commits of parts -> part 0 -> registry entry
-//! ```
+//! 1. Read part 0, which names the list's key.
+//! 2. Verify in a transaction that the key no longer has a collection with this id.
+//! 3. Remove the parts, in three commits of up to 128 parts.
+//! 4. Remove part 0, and then the list's entry in the registry.
 //!
 //! # Invariants
-//! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
-//!    again, because each collection that is made, loaded or repaired draws a new id.
-//! 2. That transaction waits for the disks. So no power failure takes back the change that has
-//!    made the parts useless (rule `lock-before-collecting`).
-//! 3. Part 0 and the entry in the registry go last, so any front can go on after a crash.
+//! 1. Parts are removed only after a transaction has found that their key does not use them. No key can use
+//!    them again, because each collection that is created, loaded or repaired draws a new id.
+//! 2. That transaction waits for the disks. Otherwise a power failure could bring back the key without its
+//!    parts (rule `lock-before-collecting`).
+//! 3. Part 0 and the entry in the registry are removed last. So if this front crashes, any other front can
+//!    find the remaining parts.
 
 use std::cell::Cell;
 
@@ -32,9 +34,9 @@ const MAX_COLLECTIONS: usize = 256;
 const MAX_PARTS: usize = 4_096;
 /// Maximum number of parts in one commit.
 const COMMIT_PARTS: usize = 128;
-/// Minimum size of the halves into which a late commit is split for its retry.
+/// A commit that keeps failing is split into halves, but each half has at least this many parts.
 const MIN_COMMIT_PARTS: usize = 4;
-/// A commit is late after this number of attempts, or at its deadline.
+/// A commit is split after this number of attempts, or when it times out.
 const MAX_ATTEMPTS: u32 = 3;
 
 /// Whether a collection's parts are in use, as a transaction has determined.
@@ -48,7 +50,7 @@ enum PartUsage {
 pub(super) struct CollectedIds {
     /// The collections that have no parts any more.
     pub(super) gone: Vec<u64>,
-    /// How many of them still had parts.
+    /// How many of those collections this call has removed. The others were gone already.
     removed: usize,
 }
 
@@ -60,7 +62,8 @@ pub(super) struct PartRemoval<'a, H: FrontHost> {
     pub(super) progress: &'a dyn Fn(usize),
 }
 
-/// Whether the `object` of a collection's key still uses its parts.
+/// Whether a collection's key still uses its parts. `own` is the collection's part 0, and `object` is what
+/// the key holds now.
 pub(super) fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
     planted::hook!(COLLECT_USED => return false);
     own.zip(object).is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
@@ -101,7 +104,7 @@ impl<H: FrontHost> PartRemoval<'_, H> {
                 Ok(PartUsage::InUse) => {}
                 Ok(PartUsage::Gone) => gone.push(*id),
                 Ok(PartUsage::Unused(own)) => unused.push(own),
-                // One unreachable key must not keep the memory of the other collections.
+                // Go on, so that one unreachable key does not keep the other collections from being freed.
                 Err(error) => failure = Some(error),
             }
         }
@@ -110,7 +113,9 @@ impl<H: FrontHost> PartRemoval<'_, H> {
         failure.map_or(Ok(CollectedIds { gone, removed: unused.len() }), Err)
     }
 
-    /// Lets no other front see a removal before it is synced, unless one log keeps the order of all.
+    /// Makes a removal invisible to other fronts until it is synced. Otherwise a front could act on a removal
+    /// that a power failure then undoes. On one master this is not needed, because one log keeps all changes
+    /// in order.
     fn keep_order(&self, transaction: &mut H::Transaction) {
         if !self.table.is_on_one_master() {
             transaction.set_kind(CommitKind::Locking);
@@ -128,7 +133,8 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             if is_in_use(Some(&own), object) {
                 return Ok(PartUsage::InUse);
             }
-            // With a change, the commit waits until the disks of the key's master have its state.
+            // A read-only transaction would not wait for the disks. So remove part 1 here: the commit then
+            // waits until the state of the key is synced (invariant 2).
             self.keep_order(transaction);
             planted::hook!(COLLECT_UNSYNCED => return Ok(PartUsage::Unused(own)));
             transaction.put(table, &part_key(id, 1), None);
@@ -137,8 +143,9 @@ impl<H: FrontHost> PartRemoval<'_, H> {
         self.host.transact(None, classify).await
     }
 
-    /// Removes parts that no key can use again. A power failure takes back no commit of several keys, so it
-    /// leaves no part without part 0.
+    /// Removes parts that no key can use again, and part 0 last. Each commit has several keys, so it is
+    /// synced before the next step begins. A power failure therefore cannot bring back a part whose part 0 is
+    /// gone.
     pub(super) async fn remove_parts(&self, collections: &[Registration]) -> Result<(), Error> {
         let mut candidates = collections
             .iter()
@@ -151,7 +158,8 @@ impl<H: FrontHost> PartRemoval<'_, H> {
         self.remove_all(&Vec::from_iter(collections.iter().map(|own| part_key(own.id, 0)))).await
     }
 
-    /// The keys that have objects. A removal that rejects every object finds that out without reading values.
+    /// Returns the keys that exist. The probe is a removal that the master rejects if the key exists. So it
+    /// removes nothing, and transfers no value as a read would.
     async fn existing(&self, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Error> {
         let table = self.table.id;
         let probe =
@@ -173,7 +181,7 @@ impl<H: FrontHost> PartRemoval<'_, H> {
         join_all(commits).await.into_iter().collect()
     }
 
-    /// Removes parts in one commit, or in smaller ones if that is late.
+    /// Removes parts in one commit. If that times out or keeps conflicting, removes each half separately.
     async fn remove(&self, keys: &[Bytes]) -> Result<(), Error> {
         let may_halve = keys.len() >= 2 * MIN_COMMIT_PARTS;
         let attempts = Cell::new(0);
@@ -186,14 +194,15 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             for key in keys {
                 transaction.put(&self.table.handle, key, None);
             }
-            // The commit of a single key waits for no disk. So it gets a second key, which no part has.
+            // The commit of a single key waits for no disk. So also remove a second key, which never exists.
             if let [only] = keys {
                 transaction.put(&self.table.handle, &[only, &[0][..]].concat(), None);
             }
             Ok(())
         };
         match self.host.transact(None, remove).await {
-            // A full master may have no memory for the locks, and needs the removals most.
+            // A full master may have no memory for a transaction's locks, yet it needs the removals most. So
+            // fall back to plain removals.
             Err(Error::OutOfMemory) => self.table.multi_remove(keys).await?,
             // With slow disks, masters abort a large commit before all its keys are locked.
             Err(Error::Timeout { .. } | Error::Conflict) if may_halve => {

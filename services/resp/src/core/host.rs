@@ -50,7 +50,8 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// Opens a table. With `creates`, a missing table is created.
     async fn open_table(&self, name: &str, creates: bool) -> Result<(TableId, Self::Table), Error>;
 
-    /// Asks the cluster to keep the table of this name on one master with the other such tables.
+    /// Asks the cluster to keep this table on the same master as the other tables that are kept together.
+    /// Transactions over those tables then commit in one phase.
     ///
     /// # Errors
     /// If the coordinators refuse or do not answer.
@@ -58,27 +59,29 @@ pub trait FrontHost: Debug + Sized + 'static {
         Ok(())
     }
 
-    /// The master that the host's map names for a key. No result depends on it.
+    /// The master of a key, according to the cached tablet map. The map may be outdated, so use this only as
+    /// a hint.
     fn master_of(&self, _table: &Self::Table, _key: &[u8]) -> Option<ServerId> {
         None
     }
 
-    /// Whether the host's map has the whole table on one master.
+    /// Whether the cached tablet map has the whole table on one master.
     fn is_on_one_master(&self, _table: &Self::Table) -> bool {
         false
     }
 
-    /// The tablets of a table in the host's map, in the order of their hashes. They may be outdated.
+    /// The tablets of a table in the cached tablet map, in the order of their hashes. They may be outdated.
     fn tablets_of(&self, _table: &Self::Table) -> Option<Vec<Tablet>> {
         None
     }
 
-    /// Whether the commits of all commands are fast, and so wait for no disk.
+    /// Whether no commit waits for a disk, as with `--fast-commits`.
     fn has_fast_commits(&self) -> bool {
         false
     }
 
-    /// Whether a string that fits one object stays one, even if it is changed in part.
+    /// Whether a string that fits in one object is never cut into pieces, not even by `APPEND` or `SETRANGE`.
+    /// `--string-pieces` turns this off.
     fn keeps_strings_whole(&self) -> bool {
         false
     }
@@ -93,7 +96,8 @@ pub trait FrontHost: Debug + Sized + 'static {
         operation: impl Fn(usize) -> O,
     ) -> Vec<Result<Outcome, Error>>;
 
-    /// Runs a wait, which may take longer than other operations.
+    /// Runs a wait: a read that the master answers when the key changes. It may take longer than other
+    /// operations.
     ///
     /// # Errors
     /// The same errors as a read.
@@ -147,7 +151,8 @@ pub trait HostTransaction {
     /// The handle of an open table.
     type Table;
 
-    /// The client's attempt. A host without one reads every key, and has one kind of commit.
+    /// The cluster client's state of this attempt. If a host returns `None`, the core uses no key cache, and
+    /// cannot choose the kind of commit.
     fn attempt(&mut self) -> Option<&mut Attempt> {
         None
     }
@@ -195,7 +200,8 @@ pub trait HostTransaction {
     /// Removes a key from the read set, because nothing depends on it.
     fn ignore_read(&mut self, table: &Self::Table, key: Bytes);
 
-    /// Makes the commit validate even a single read, because other reads depended on it.
+    /// Makes the transaction validate its reads even if it has read only one key. One read is normally atomic
+    /// by itself, but not together with parts that were read outside the transaction.
     fn check_every_read(&mut self);
 
     /// Declares that the attempt frees more than it adds. The client cannot infer that, because

@@ -1,4 +1,5 @@
-//! The jobs that a connection submits to the core.
+//! The *jobs* that a connection submits to the core, and the state that it shares with them. A job is one
+//! command, or all commands of a `MULTI`.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -14,7 +15,7 @@ use crate::data::{DbKey, Stop};
 use crate::limits::WORD_BYTES;
 use crate::protocol::{Reply, Request};
 
-/// A request whose number of arguments fits its command.
+/// A valid request: it names a command, and has the right number of arguments for that command.
 #[derive(Clone, Debug)]
 pub struct Step {
     /// Its row in the table of commands.
@@ -27,16 +28,17 @@ pub struct Step {
 #[derive(Debug)]
 pub struct InvalidRequest(Request);
 
-/// A request whose command was looked up. It waits for its turn in this form.
+/// A request after the lookup of its command. An invalid request also waits in the pipeline, so that its
+/// error is sent in order.
 pub type ParsedRequest = Result<Step, InvalidRequest>;
 
-/// A watched key, with its stamp at the time of `WATCH`.
+/// A watched key, with the [`Stamp`] that identifies its state at the time of `WATCH`.
 pub type Watched = (DbKey, Stamp);
 
 /// A unit of atomic execution: one command, or all commands of a `MULTI`.
 #[derive(Clone, Debug)]
 pub struct AtomicJob {
-    /// The database that is selected when it begins.
+    /// The database that is selected when the job begins.
     pub db: u8,
     pub steps: Vec<Step>,
     /// The job runs only if none of these keys has changed.
@@ -46,15 +48,16 @@ pub struct AtomicJob {
 /// The state that a connection shares with its jobs.
 #[derive(Debug, Default)]
 pub struct Caller {
-    /// Whether the connection waits for jobs. It then polls for the end of its stream.
+    /// Whether the connection waits for jobs. Meanwhile it polls its socket, to notice if the client closes.
     pub is_waiting: Cell<bool>,
-    /// Whether its client may send more.
+    /// Whether the client can still send requests.
     pub input: Cell<ClientInput>,
-    /// Whether its client is known to read no further reply.
+    /// Whether the client is known to read no further reply.
     pub is_disconnected: Cell<bool>,
-    /// The last call of a script that was stopped because the client had closed. It does not run again.
+    /// The latest script call that was stopped because the client had closed. The same call does not run
+    /// again.
     pub stopped_script: RefCell<Request>,
-    /// Whether the connection must close after its running command, which stops blocking.
+    /// Whether the connection must close after its running command. A blocking command then stops waiting.
     pub must_close: Cell<bool>,
     /// The stage of its blocking command.
     pub blocking: Cell<BlockingStage>,
@@ -64,7 +67,10 @@ pub struct Caller {
     pub signal: TaskSignal,
 }
 
-/// The state of the stream from a client.
+/// The state of the TCP stream from a client.
+///
+/// The end of the stream does not tell whether the client has gone, or has closed only its sending side. A
+/// blocking pop must know, because an element that is sent to a closed socket is lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientInput {
     /// The stream has not ended.
@@ -72,7 +78,8 @@ pub enum ClientInput {
     Open,
     /// The stream has ended. The client may have closed both directions, or may still read.
     Ended,
-    /// The connection sends the first byte of a pop's reply. A closed socket answers that with a reset.
+    /// The connection sends only the first byte of a pop's reply, as a probe. If the client has gone, its
+    /// machine answers with a TCP reset.
     Probing,
     /// No reset has come, so the client still reads.
     HalfClosed,
@@ -103,8 +110,8 @@ impl Caller {
         self.is_disconnected.get() || self.input.get() != ClientInput::Open
     }
 
-    /// Whether its blocking command must take nothing. As in Redis, a half-closed client gets an element that
-    /// is there, but cannot wait for one.
+    /// Whether the client has left, so that its blocking command must not pop an element. As in Redis, a
+    /// half-closed client gets an element that is already there, but cannot wait for one.
     pub(super) fn has_cancelled_blocking(&self) -> bool {
         match self.blocking.get() {
             BlockingStage::None => false,
@@ -113,7 +120,7 @@ impl Caller {
         }
     }
 
-    /// Requests that the connection close as soon as it can do so without loss.
+    /// Asks the connection to close after its running command, so that no reply is lost.
     pub fn request_close(&self) {
         self.must_close.set(true);
         self.signal.raise();
@@ -129,7 +136,8 @@ pub(super) struct SubmittedJob {
     pub(super) deadline: Option<Micros>,
 }
 
-/// The replies of a job, and the database that it has left selected. `None`: a watched key has changed.
+/// The replies of a job, and the database that is selected after it. `None` if the job has not run because a
+/// watched key has changed.
 pub type JobOutcome = Option<(Vec<Reply>, u8)>;
 
 impl InvalidRequest {
@@ -138,7 +146,7 @@ impl InvalidRequest {
         &self.0[0]
     }
 
-    /// The error reply. It is formatted late, so it takes no memory while the request is queued.
+    /// The error reply. It is formatted only on demand, so it takes no memory while the request is queued.
     pub fn error(&self) -> Stop {
         commands::refusal(&self.0)
     }
@@ -172,7 +180,7 @@ impl Step {
 }
 
 impl AtomicJob {
-    /// Its command, if that is a single script.
+    /// The job's command, if the job is a single script call.
     pub(super) fn script(&self) -> Option<&Step> {
         self.steps.first().filter(|step| self.steps.len() == 1 && step.is_script())
     }
@@ -182,7 +190,8 @@ impl AtomicJob {
         self.steps.iter().any(|step| step.command.effect != KeyEffect::Reads)
     }
 
-    /// Whether it is a single command on one key, and so no transaction in the eyes of its client.
+    /// Whether the job is a single command on one key. Its client regards that as a plain read or write, and
+    /// not as a transaction.
     pub(super) fn has_one_key(&self) -> bool {
         let [step] = &self.steps[..] else { return false };
         self.watched.is_empty()
@@ -202,7 +211,7 @@ impl AtomicJob {
         self.sole_database_use() == Some(DatabaseUse::Walks)
     }
 
-    /// The databases that it flushes, if that is all it does.
+    /// The databases to flush, if the job is a single `FLUSHDB` or `FLUSHALL`.
     pub(super) fn only_flushes(&self) -> Option<Range<u8>> {
         match self.sole_database_use()? {
             DatabaseUse::Flushes(scope) => Some(scope.databases(self.db)),
@@ -218,7 +227,7 @@ impl AtomicJob {
         }
     }
 
-    /// The steps before its first `SELECT`.
+    /// The steps before the job's first `SELECT`. Only these are known to run in the database `self.db`.
     pub fn steps_in_db(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().take_while(|step| step.command.database != Some(DatabaseUse::Selects))
     }

@@ -1,7 +1,9 @@
-//! The keys that a front's transactions have used lately. A change runs on them without reading them first.
+//! Caches the keys that a front's transactions have used lately. A command that changes a cached key runs
+//! without reading it, and the commit verifies the cached version. So a change of a hot key takes one round
+//! trip instead of two.
 //!
 //! # Invariants
-//! 1. A cached key is a guess. The end of each attempt verifies it, so a wrong one costs only a retry
+//! 1. A cached key is a guess. The end of each attempt verifies it, so a wrong guess costs only a retry
 //!    (rule `verify-cached-keys`).
 
 use std::cell::{Cell, RefCell};
@@ -17,7 +19,8 @@ use crate::limits::MAX_CACHED_KEYS;
 
 /// Maximum size of a cached value. The root of the longest string fits.
 const MAX_VALUE_BYTES: usize = 32 << 10;
-/// After another writer has changed a key, this many reads must agree with the cache before it is used.
+/// After another writer has changed a key, this many reads must agree with the cache before the front uses
+/// the entry again. Otherwise a key that several fronts write would cause a retry each time.
 const READS_TO_TRUST: u8 = 8;
 
 type TableKey = (TableId, Bytes);
@@ -26,21 +29,21 @@ type TableKey = (TableId, Bytes);
 struct CachedKey {
     stamp: Stamp,
     object: Option<StoredValue>,
-    /// The clock to which the object's deadline refers.
+    /// The clock to which the object's expiry time refers.
     clock: SteadyClock,
-    /// Whether this front has sent a change of the key since.
+    /// Whether this front has sent a change of the key since the entry was cached.
     is_outdated: bool,
     reads_to_trust: u8,
 }
 
-/// A bounded cache of roots, small strings and absences.
+/// A bounded cache of the roots of collections, of small strings, and of the fact that a key is absent.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache {
     keys: RefCell<HashMap<TableKey, CachedKey>>,
     bytes: Cell<usize>,
 }
 
-/// The changes of an attempt that the cache takes if it commits.
+/// The changes of an attempt. They go into the cache if the attempt commits.
 #[derive(Debug, Default)]
 pub(super) struct CacheUpdates {
     pub(super) changes: Vec<(TableKey, Option<StoredValue>)>,
@@ -63,13 +66,17 @@ impl KeyCache {
         let cached =
             keys.get(key).filter(|cached| !cached.is_outdated && cached.reads_to_trust == 0)?;
         let expires = cached.object.as_ref().and_then(|object| object.expires);
-        // The commit verifies the version, but not the deadline, which a jump of the wall clock
-        // would falsify.
+        // The commit verifies the version, but not the expiry time. A jump of the wall clock makes the cached
+        // expiry time wrong, so the entry is not used after a jump.
         let is_valid = |at| clock.agrees_with(cached.clock) && clock.start_millis() < at;
         expires.is_none_or(is_valid).then(|| (cached.stamp.clone(), cached.object.clone()))
     }
 
-    /// Takes what was read from a master. After a conflict, this front's own change has not run.
+    /// Caches an object that was read from its master.
+    ///
+    /// A new version means that another writer has changed the key, unless this front has sent a change
+    /// itself. With `follows_conflict`, the front's own change has failed, so the new version is another
+    /// writer's too.
     pub(super) fn record_read(
         &self,
         key: &TableKey,
@@ -95,7 +102,8 @@ impl KeyCache {
             && keys.get_mut(&(table, key.clone())).map(|cached| cached.is_outdated = true).is_some()
     }
 
-    /// Takes the changes of a commit, unless it took two phases or was resent. Those name no versions.
+    /// Caches the changes of a commit. A commit that took two phases or was resent does not report the new
+    /// versions, so its changes are not cached.
     pub(super) fn record_commit(&self, updates: CacheUpdates) {
         let Some(written) = updates.versions.as_ref().and_then(|versions| versions.get()) else {
             return;

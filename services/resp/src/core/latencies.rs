@@ -1,11 +1,14 @@
-//! Finds out whether a few writes are faster as one transaction than one after the other.
+//! Measures whether a pipeline across masters is faster as one transaction, or as [slices](super::slicing)
+//! that run one after the other. The answer affects only speed, never a reply.
 //!
-//! A transaction saves round trips, but takes more work and waits for the disks. So the answer depends
-//! on the network and on the disks, and the front measures both ways. No result depends on it.
+//! A transaction saves round trips, but takes more work and waits for the disks. So the answer depends on the
+//! network and on the disks, and the front times both strategies. Say that one write takes 2 ms, and a
+//! transaction across masters takes 7 ms. Three slices then take 6 ms, and win. Four slices take 8 ms, and
+//! lose.
 //!
-//! Under load, a write mostly waits in queues. A transaction passes fewer of those, so it would look faster, and
-//! then lock hot keys until the disks have synced. So the latency estimate rises only from writes that ran
-//! alone.
+//! Load must not be mistaken for a slow network. Under load, a write spends most of its time in queues. A
+//! transaction passes through fewer queues than its slices, so it would look faster. But it would lock hot
+//! keys until the disks have synced. So only a write that ran alone can raise the estimate for one write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,17 +17,20 @@ use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
-/// Write latency below which the saved round trips are not worth the work of a transaction.
+/// If one write is faster than this, the front always uses slices: the round trips that a transaction saves
+/// are not worth its extra work.
 const SLOW_WRITE: Duration = Duration::from_millis(1);
-/// Number of samples. The minimum is used, so one stall has no effect.
+/// Number of samples for each estimate. The estimate is their minimum, so one slow sample has no effect.
 const SAMPLES: usize = 3;
-/// Number of choices between probes of the slower strategy, which may have become faster.
+/// Once in this many choices, the front probes the slower strategy, because that may have become faster.
 const PROBE_INTERVAL: u32 = 256;
-/// Stall threshold of a transaction, as a multiple of the write latency. See also [`MIN_STALL`].
+/// A transaction counts as stalled when it has run this many times as long as one write, and for at least
+/// [`MIN_STALL`].
 const STALL_WRITES: u32 = 8;
 const MIN_STALL: Duration = Duration::from_millis(100);
 
-/// The latest latency samples of one strategy. With too few samples, it counts as fast.
+/// The latest latency samples of one strategy. Missing samples are zero, so a strategy counts as fast until
+/// it has been tried [`SAMPLES`] times.
 #[derive(Debug, Default)]
 struct RecentTimes(Cell<[Duration; SAMPLES]>);
 
@@ -36,7 +42,8 @@ impl RecentTimes {
         self.0.set(times);
     }
 
-    /// Takes a sample that may be too long.
+    /// Records a sample that may include time in queues. Once all samples exist, it can only lower the
+    /// estimate.
     fn record_at_most(&self, took: Duration) {
         let mut times = self.0.get();
         if times.contains(&Duration::ZERO) {
@@ -54,18 +61,18 @@ impl RecentTimes {
 /// The recent write latencies of a front.
 #[derive(Debug, Default)]
 pub(super) struct WriteLatencies {
-    /// A write as one operation.
+    /// The latency of a single write.
     one_write: RecentTimes,
-    /// A pipeline as one transaction across masters.
+    /// The latency of a pipeline that runs as one transaction across masters.
     across_masters: RecentTimes,
     choices: Cell<u32>,
-    /// When the chosen transactions began, oldest first.
+    /// The start times of the timed transactions, oldest first. A pointer dies when its transaction ends.
     open: RefCell<VecDeque<Weak<Micros>>>,
-    /// Each group of commands that runs has a clone.
+    /// Each running group holds a clone, so the reference count tells how many groups run.
     running: Rc<()>,
 }
 
-/// The latency that the duration of a group measures.
+/// The estimate that a timed group updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LatencySample {
     OneWrite,
@@ -80,7 +87,8 @@ pub(super) struct TimedGroup {
     was_quiet: bool,
 }
 
-/// The latencies of a cluster that is far enough for a transaction across masters to save time.
+/// The estimates for a *distant* cluster, where one write takes at least [`SLOW_WRITE`]. Only there can a
+/// transaction across masters be faster than slices.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DistantLatencies {
     pub(super) one_write: Duration,
@@ -103,7 +111,7 @@ impl WriteLatencies {
         self.running.clone()
     }
 
-    /// Whether no group runs beside that of the caller.
+    /// Whether only the caller's group runs. The two references are `self.running` and that group's clone.
     fn is_quiet(&self) -> bool {
         Rc::strong_count(&self.running) <= 2
     }
@@ -130,7 +138,8 @@ impl WriteLatencies {
         }
     }
 
-    /// The latencies for a choice. `None` if the cluster is near, or a master seems to be down.
+    /// The estimates for choosing a strategy. `None` means that slices must be used, because writes are fast
+    /// or a master seems to be down.
     pub(super) fn distant(&self, now: Micros) -> Option<DistantLatencies> {
         let one_write = self.one_write.minimum();
         (one_write >= SLOW_WRITE && !self.has_stalled(now)).then(|| DistantLatencies {
@@ -140,12 +149,13 @@ impl WriteLatencies {
         })
     }
 
-    /// Counts a choice that has followed [`Self::distant`].
+    /// Counts a choice that was based on [`Self::distant`]. The count tells when the next probe is due.
     pub(super) fn count_choice(&self) {
         self.choices.update(|choices| (choices + 1) % PROBE_INTERVAL);
     }
 
-    /// Whether a master seems to be down. Further transactions would lock the keys of healthy masters.
+    /// Whether a transaction has stalled, which suggests that a master is down. Further transactions would
+    /// stall too, and meanwhile hold their locks on the healthy masters.
     fn has_stalled(&self, now: Micros) -> bool {
         let limit = MIN_STALL.max(self.one_write.minimum() * STALL_WRITES);
         let oldest = self.open.borrow().iter().find_map(Weak::upgrade);

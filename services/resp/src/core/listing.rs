@@ -1,4 +1,4 @@
-//! Lists or counts the keys of a database for an attempt.
+//! Lists or counts the keys of a database, for commands such as `KEYS`, `SCAN` and `DBSIZE`.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -14,11 +14,13 @@ use crate::limits::MAX_READ;
 
 /// Maximum number of keys that one master lists at once.
 pub(super) const MAX_LISTED: u32 = 2_048;
-/// Number of examined keys at which a page with few matches ends, unless its count is higher.
+/// A page of `SCAN` ends after this many examined keys, even if few have matched. A higher `COUNT` raises the
+/// limit.
 const PAGE_SEARCH: u64 = 1_000;
 /// Factor by which each step of a listing requests more keys than the previous one.
 const STEP_GROWTH: u64 = 8;
-/// Minimum backoff before retrying a count that misses a commit.
+/// Minimum backoff before the masters are asked again, if their counts do not include a committed transaction
+/// yet.
 const COUNT_BACKOFF: Duration = Duration::from_millis(1);
 
 impl<H: FrontHost> JobAttempt<'_, H> {
@@ -51,7 +53,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             objects.sort_by_cached_key(|(key, _)| cursor_of(key));
             for (key, object) in objects {
                 let cursor = cursor_of(&key);
-                // A page cannot end between keys that share a cursor.
+                // The cursor has only the first bits of a key's hash. A page cannot end between two keys with
+                // the same cursor, because the next page could not resume there.
                 if found.count >= enough && cursor != found.cursor {
                     next = Some(cursor);
                     break;
@@ -73,7 +76,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         }
     }
 
-    /// A step of a listing. Each page is charged as it arrives, because it waits for those of the other masters.
+    /// One step of a listing. Each master's page is charged as it arrives, because it stays in memory until
+    /// the other masters have answered.
     async fn list_step(
         &self,
         table: &HostTable<H>,

@@ -1,14 +1,21 @@
-//! Reads the clocks of masters, which decide about all stored times (`docs/design/expiry.md`).
+//! Estimates the clocks of masters. A stored time, such as the expiry time of a hash field, is judged by the
+//! clock of its key's master. So a front with a wrong clock cannot expire data early
+//! (`docs/design/expiry.md`).
 //!
-//! A master's answer bounds its clock, because it was read between the request and the reply. The front's
-//! monotonic clock carries those bounds forward:
+//! A *reading* is a master's answer with its wall clock. The master has read that clock between the request
+//! and the reply, so the front knows a lower and an upper bound for it. The front's monotonic clock carries
+//! those bounds forward:
 //! ```text
 //!  front    sent ............ received ................ later
 //!  master            wall                 at least wall + (later - received), less the drift
 //! ```
 //!
+//! Say that a reply with 12:00:00.000 arrives 1 ms after its request. 50 ms later, the master's clock shows
+//! between 12:00:00.050 and 12:00:00.051, apart from drift. The front uses the lower bound, or its own clock
+//! if that is within the bounds.
+//!
 //! # Invariants
-//! 1. A time that decides about data is at most [`MAX_SNAP`] ahead of the master's clock
+//! 1. A time that decides whether data has expired is at most [`MAX_SNAP`] ahead of the master's clock
 //!    (rule `expire-by-master-clock`).
 //! 2. A command waits only for the clocks of its own keys' masters.
 
@@ -27,19 +34,20 @@ use super::host::wall_micros;
 use super::{CommandFault, Databases, FrontHost, HostTable, JobAttempt};
 use crate::data::{CHANNELS, DbKey, KeyClock};
 
-/// An attempt takes a reading from before its start only if that is this precise. On a fast network, one
-/// reading so serves for almost 200 ms.
+/// An attempt reuses an earlier reading only if the bounds are at most this far apart. Drift widens the
+/// bounds with age. On a fast network, one reading can be reused for almost 200 ms.
 const MAX_UNCERTAINTY: Duration = Duration::from_millis(2);
-/// Up to this uncertainty, a front's clock that lies within the bounds counts as the master's. So if all
-/// clocks are right, times do not vary from reading to reading.
+/// If the front's clock lies within the bounds, and at most this far above the lower bound, the front uses
+/// its own clock as the master's. So if all clocks are right, times do not jitter from reading to reading.
 const MAX_SNAP: Duration = Duration::from_millis(5);
-/// Readings of other masters are dropped at this age, because those masters may have left.
+/// A reading is dropped at this age, because its master may have left the cluster.
 const MAX_AGE: Duration = Duration::from_secs(1);
 /// The key whose master gives the time for `TIME`.
 const REFERENCE_KEY: Bytes = Bytes::from_static(b"clock");
 
-/// The front's wall clock as it was at one moment, carried on by the monotonic clock. An attempt converts
-/// between times to live and deadlines with it, so a jump of the wall clock shortens no key's life.
+/// The front's wall clock at one moment, advanced from there by the monotonic clock. An attempt uses it to
+/// convert between times to live and expiry times. So a jump of the wall clock during the attempt does not
+/// shorten a key's life.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SteadyClock {
     began: Micros,
@@ -60,7 +68,8 @@ struct ClockReading {
 #[derive(Debug, Default)]
 pub(super) struct MasterClocks {
     latest: RefCell<BTreeMap<ServerId, ClockReading>>,
-    /// The reading for times that belong to no key. It stays with one master, so those times do not vary.
+    /// The reading for times that belong to no key, such as `TIME`. It always comes from the master of
+    /// [`REFERENCE_KEY`], so those times do not jump between the clocks of different masters.
     reference: Cell<Option<ClockReading>>,
 }
 
@@ -83,7 +92,8 @@ impl SteadyClock {
         self.wall / 1_000
     }
 
-    /// Whether the two show the same millisecond, so the wall clock has not jumped between them.
+    /// Whether the two clocks differ by less than a millisecond. If not, the wall clock has jumped between
+    /// their starts.
     pub(super) fn agrees_with(self, other: Self) -> bool {
         self.at(other.began).abs_diff(other.wall) < 1_000
     }
@@ -102,7 +112,8 @@ impl ClockReading {
         Ok(Self { sent, received: host.now(), wall })
     }
 
-    /// How far the two clocks can have drifted apart when `front` was made.
+    /// How far the clocks of the front and the master can have drifted apart between this reading and the
+    /// start of `front`.
     fn drift(self, front: SteadyClock) -> Duration {
         front.began.since(self.received) / CLOCK_RATE_PARTS as u32
     }
@@ -112,7 +123,8 @@ impl ClockReading {
         self.received.since(self.sent) + self.drift(front)
     }
 
-    /// The microseconds by which the master's clock is ahead, if its reply took no time and nothing drifts.
+    /// The microseconds by which the master's clock is ahead of the front's, if the reply took no time and
+    /// neither clock drifts.
     fn ahead_of(self, front: SteadyClock) -> i64 {
         self.wall - front.at(self.received)
     }
@@ -123,7 +135,8 @@ impl ClockReading {
             .contains(&self.ahead_of(front))
     }
 
-    /// Whether it is good enough for an attempt that began with this clock.
+    /// Whether an attempt with this clock may use the reading: it was taken during the attempt, or is still
+    /// precise.
     fn serves(self, front: SteadyClock) -> bool {
         self.sent >= front.began || self.uncertainty(front) <= MAX_UNCERTAINTY
     }
@@ -138,13 +151,14 @@ impl ClockReading {
 }
 
 impl MasterClocks {
-    /// The time for `TIME`, streams and the leases of subscriptions, in microseconds since 1970. It is the
-    /// front's own, unless a master has shown that to be wrong. It never waits for a master.
+    /// The time for `TIME`, streams and the leases of subscriptions, in microseconds since 1970. This is the
+    /// front's own clock, unless the reference reading shows that clock to be wrong. The call never waits for
+    /// a master.
     pub(super) fn cluster_time(&self, host: &impl FrontHost) -> i64 {
         self.corrected(SteadyClock::new(host))
     }
 
-    /// What [`Self::cluster_time`] was when `own` was made.
+    /// The value of [`Self::cluster_time`] at the start of the clock `own`.
     pub(super) fn corrected(&self, own: SteadyClock) -> i64 {
         let contradiction = self.reference.get().filter(|reading| !reading.confirms(own));
         own.wall + contradiction.map_or(0, |reading| reading.ahead_of(own))

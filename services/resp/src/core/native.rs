@@ -1,4 +1,5 @@
-//! Commands on one string that are one operation of the cluster.
+//! The fast path for a command on one string that the cluster has as a *native* operation: `GET`, `SET`,
+//! `INCR`, `DEL` and their variants. Such a command takes one round trip, and needs no transaction.
 
 use bytes::Bytes;
 use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
@@ -28,7 +29,8 @@ pub(super) struct NativeOperation {
 }
 
 impl NativeAction {
-    /// The write of a `SET`, unless it needs the old value, the old deadline or the master's clock.
+    /// The write for a `SET`. Returns `None` if the `SET` needs a transaction, because it depends on the old
+    /// value, the old expiry time or the master's clock.
     fn of_set(mut args: Args<'_>, now: i64, node_bytes: usize) -> Option<Self> {
         let value = args.word().ok()?;
         let options = SetOptions::read(args, now).ok()?;
@@ -45,8 +47,8 @@ impl NativeAction {
 }
 
 impl NativeOperation {
-    /// The operation of a step. `None` if the step needs a transaction, or has wrong arguments.
-    /// `now` gives the milliseconds since 1970, and only writes call it.
+    /// The operation of a step. `None` if the step needs a transaction, or has wrong arguments. `now` gives
+    /// the milliseconds since 1970. It is a function so that only writes pay for reading the clock.
     pub(super) fn of(step: &Step, now: impl Fn() -> i64, node_bytes: usize) -> Option<Self> {
         let form = step.command.native?;
         let mut args = step.args();
@@ -91,7 +93,7 @@ impl NativeOperation {
         }
     }
 
-    /// The bytes that it adds if its key is new.
+    /// The most bytes that the operation can add to its database, which it does if its key is new.
     fn max_growth(&self) -> u64 {
         match &self.action {
             NativeAction::Set(object, _) => (self.key.len() + object.value.len()) as u64,
@@ -121,6 +123,8 @@ impl NativeOperation {
     }
 }
 
+/// The reply to a native operation. `None` means that nothing has changed, and a transaction must run the
+/// command.
 fn reply<H: FrontHost>(front: &FrontCore<H>, result: Result<Outcome, Error>) -> Option<Reply> {
     Some(match result {
         Err(Error::Rejected { .. }) => Reply::Null,
@@ -131,7 +135,8 @@ fn reply<H: FrontHost>(front: &FrontCore<H>, result: Result<Outcome, Error>) -> 
         Ok(Outcome::Incremented { value, .. }) => value.into(),
         Ok(Outcome::Removed(version)) => version.is_some().into(),
         Ok(_) => Reply::OK,
-        // The transaction gives the exact error of Redis, or opens the table anew.
+        // Fall back to a transaction, which gives the exact error of Redis, or reopens a table that was
+        // replaced.
         Err(Error::NotACounter | Error::Overflow | Error::TableNotFound) => return None,
         // Fall back to a transaction, which waits for garbage to be reclaimed.
         Err(Error::OutOfMemory | Error::QuotaExceeded) => return None,
@@ -140,8 +145,8 @@ fn reply<H: FrontHost>(front: &FrontCore<H>, result: Result<Outcome, Error>) -> 
 }
 
 impl<H: FrontHost> FrontCore<H> {
-    /// Runs operations concurrently. One without a reply has changed nothing, and must be retried
-    /// as a transaction.
+    /// Runs operations concurrently, and returns their replies. An operation whose reply is `None` has
+    /// changed nothing, and the caller must retry it as a transaction.
     pub(super) async fn run_natively(
         &self,
         user: &User,
@@ -174,7 +179,8 @@ impl<H: FrontHost> FrontCore<H> {
                 let replies = results.into_iter().map(|result| reply(self, result).filter(fits));
                 replies.collect()
             }
-            // The rights were checked for all commands together, and some may be allowed alone.
+            // The check covered the rights of all commands together. The user may have the rights for some of
+            // them, so each command is retried alone.
             Err(fault) if fault.may_be_job_specific() && all.len() > 1 => vec![None; all.len()],
             Err(fault) => vec![Some(fault.into()); all.len()],
         }

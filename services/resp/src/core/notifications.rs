@@ -1,11 +1,15 @@
 //! Keyspace notifications for keys that are deleted, expire or are evicted.
 //!
+//! A front knows which keys its own commands delete. Only the masters know the *departures*, the keys that
+//! have expired or were evicted, so the front polls them for those. Both kinds of event wait in one queue,
+//! and a background task publishes them as ordinary messages.
+//!
 //! # Invariants
-//! 1. An event is queued only after its removal is acknowledged, and is published at most once. So it may be
-//!    lost, but is never invented.
+//! 1. An event is queued only after its removal is acknowledged, and is published at most once. So an event
+//!    may be lost, but is never invented.
 //! 2. The cluster stores the setting, so it holds for all fronts.
-//! 3. Each master that the map names is asked by a task of its own. A master that is not asked forgets its
-//!    keys, so in one sequence an outage would lose the events of all.
+//! 3. Each master is polled by a task of its own. A master forgets its departures if nobody asks for them. So
+//!    if one task polled the masters in turn, a master that is down would make all others lose their events.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,9 +36,9 @@ use crate::limits::{DATABASES, MAX_GROUP, MAX_UNPUBLISHED_EVENTS};
 const SETTING: &[u8] = b"notify-keyspace-events";
 /// How often a front reads the setting.
 const SETTING_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it asks the masters for expired and evicted keys.
+/// How often a front asks the masters for expired and evicted keys.
 const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
-/// A front that stops gives up its events when it has published none for this long.
+/// A front that is shutting down drops its queued events if it could publish none for this long.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The letters of the setting that have an effect, in the order in which Redis prints them. The first three
 /// choose events, and the last two their channels.
@@ -44,7 +48,8 @@ const ALL_EVENTS: u8 = 0b111;
 /// The letters of Redis for events that are never sent.
 const UNSENT_LETTERS: &[u8] = b"$lshztdnm";
 
-/// The value of `notify-keyspace-events`, as far as its events are sent. It has a bit for each of [`LETTERS`].
+/// The value of `notify-keyspace-events`, without the letters that have no effect. It has one bit for each of
+/// [`LETTERS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventClasses(u8);
 
@@ -95,14 +100,14 @@ pub struct Notifications {
     has_overflowed: Cell<bool>,
     queued: TaskSignal,
     enabled: TaskSignal,
-    /// The sources whose answer a task waits for.
+    /// The sources that a task is polling right now.
     asked: RefCell<BTreeSet<DepartureSource>>,
     /// The error that was logged last for each source.
     last_errors: RefCell<BTreeMap<DepartureSource, Error>>,
     is_stopping: Cell<bool>,
 }
 
-/// The part of a database that one master has.
+/// A source of departures: one master's share of one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DepartureSource {
     db: u8,
@@ -143,7 +148,8 @@ impl Notifications {
         }
     }
 
-    /// Takes the expired and evicted keys from the owners of `hashes`. Returns how many there were.
+    /// Takes the expired and evicted keys from the masters that own these ranges of key hashes, and queues
+    /// their events. Returns the number of keys.
     async fn collect<H: FrontHost>(
         &self,
         db: u8,
@@ -153,19 +159,22 @@ impl Notifications {
         let run =
             async |operation: &EncodedOperation| table.run_all(1, |_| operation).await.remove(0);
         let mut usage = UsageOfMasters::default();
-        // One master's outage must not lose the keys that others have handed out.
+        // Return an error only after the keys are queued. If one master is down, the others have still handed
+        // over their keys.
         let asked =
             usage.gather(table.id, hashes, |_| Some(EvictionTask::TakeDepartures), run).await;
         let count = usage.departures.len();
-        // The masters no longer have these, so each source may exceed the queue's limit by one answer.
+        // Queue these even if the queue is full, because the masters have forgotten them. So each source can
+        // exceed the queue's limit by one answer.
         for Departure { cause, key } in usage.departures {
             self.enqueue(KeyEvent::Departed(cause), db, &key.into());
         }
         asked.map(|()| count)
     }
 
-    /// Masters keep keys only once they were asked for them. So a new database is asked before its first
-    /// write, whose key may expire before the next round. That round reports an error.
+    /// Polls a new database once before its first write. Masters record departures only after the first poll,
+    /// and the first key may expire before the next regular poll. An error is ignored here, because the
+    /// regular poll reports it.
     pub(super) async fn follow_new_table<H: FrontHost>(&self, db: u8, table: &HostTable<H>) {
         if db < DATABASES && self.classes.get().is_on() {
             let _ = self.collect(db, table, vec![UsageOfMasters::ALL_HASHES]).await;
@@ -199,7 +208,7 @@ impl Notifications {
         front.host.spawn(follow_departures(front.clone()));
     }
 
-    /// Leaves further expired and evicted keys to other fronts.
+    /// Begins the shutdown: stops polling the masters, so that other fronts get the further departures.
     pub fn begin_stop(&self) {
         self.is_stopping.set(true);
     }
@@ -222,7 +231,8 @@ impl Notifications {
         }
     }
 
-    /// Reads the setting. If the cluster does not answer soon, returns the last one.
+    /// Reads the setting from the cluster. If no answer comes within a second, returns the cached
+    /// setting.
     pub async fn read_setting<H: FrontHost>(&self, databases: &Databases<H>) -> EventClasses {
         let known = self.classes.get();
         let read = async || {
@@ -230,7 +240,7 @@ impl Notifications {
                 Some(table) => table.read(SETTING).await?,
                 None => None,
             };
-            // A `CONFIG SET` may have overtaken the read.
+            // A `CONFIG SET` may have changed the setting during the read. Do not overwrite that newer value.
             if self.classes.get() == known {
                 let classes = stored.and_then(|object| EventClasses::parse(&object.value));
                 self.set_classes(classes.unwrap_or_default());
@@ -268,7 +278,8 @@ impl Notifications {
 async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
     loop {
         if front.notifications.read_setting(&front.databases).await.is_on() {
-            // A database that only other fronts have used is opened here. The next round retries.
+            // Open the databases that only other fronts have used, so that this front polls them too. After
+            // an error, the next round retries.
             for db in 0..DATABASES {
                 let _ = front.databases.existing(db).await;
             }
@@ -290,7 +301,7 @@ async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
         let size: usize = jobs.iter().map(|job| job.steps[0].size()).sum();
         while !jobs.is_empty() {
             let (results, _) = front.submit(&User::Trusted, &caller, jobs.clone()).await;
-            // Events that an outage has kept from being published wait for its end.
+            // During an outage nothing was published, so keep the events and retry.
             if results.iter().all(|result| result.as_ref().is_err_and(is_outage)) {
                 front.host.sleep(DEPARTURE_INTERVAL).await;
                 continue;
@@ -329,7 +340,7 @@ async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
     }
 }
 
-/// Asks one source until it has few keys left.
+/// Polls one source repeatedly, until an answer has fewer than [`MAX_GROUP`] keys.
 async fn take_departures<H: FrontHost>(
     front: Rc<FrontCore<H>>,
     source: DepartureSource,

@@ -1,5 +1,5 @@
-//! Converts between the cluster's objects, which have times to live, and the keyspace's values, which
-//! have deadlines.
+//! Converts between the cluster's objects and the keyspace's values. An object has a time to live, which is
+//! relative. A value has an absolute expiry time on the front's clock.
 
 use std::time::Duration;
 

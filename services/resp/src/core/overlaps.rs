@@ -1,8 +1,16 @@
-//! Finds the queue for a pipeline of plain commands on strings. It has many keys, and any of them may be hot.
+//! Chooses the queue for a pipeline of plain commands on strings. Other jobs queue by their first key, but
+//! such a pipeline has many keys, and any of them may be hot.
 //!
-//! After one such pipeline has conflicted, those of its database register their keys. Each joins the oldest
-//! queue in which one of its keys waits or runs, or else opens a queue. So pipelines on hot keys soon share
-//! their commits, and one with private keys neither waits for them nor fails with them.
+//! After such a pipeline has conflicted, the pipelines of its database register their keys for a while. A new
+//! pipeline joins the oldest queue that has one of its keys, or else opens a new queue:
+//!
+//! ```text
+//!  pipeline 1: a b c   opens queue 1
+//!  pipeline 2: x y     opens queue 2, and neither waits for queue 1 nor fails with it
+//!  pipeline 3: d b     joins queue 1, because of b
+//! ```
+//!
+//! So pipelines on hot keys soon share their commits, and stop conflicting with each other.
 
 use std::cell::{Cell, RefCell};
 use std::collections::hash_map::Entry;
@@ -23,13 +31,13 @@ const REGISTRATION_PERIOD: Duration = Duration::from_secs(1);
 /// The keys of the pipelines that wait or run.
 #[derive(Debug, Default)]
 pub(super) struct Overlaps {
-    /// By the hash of a key: its queue, and the number of its commands.
+    /// For the hash of each key: the number of its queue, and how many registered commands use the key.
     keys: RefCell<HashMap<u64, (u64, usize)>>,
     last_queue: Cell<u64>,
     registers_until: [Cell<Micros>; DATABASES as usize],
 }
 
-/// The keys of one pipeline, until this is dropped.
+/// Keeps the keys of one pipeline registered until it is dropped.
 pub(super) struct Registration<'a> {
     overlaps: &'a Overlaps,
     hashes: Vec<u64>,
@@ -37,7 +45,8 @@ pub(super) struct Registration<'a> {
     pub(super) queue: u64,
 }
 
-/// Whether jobs are plain commands on several strings. None of them is slow, or waits for a disk.
+/// Whether the jobs are plain string commands on at least two different keys. Such jobs can share a queue
+/// safely, because none of them is slow or waits for a disk.
 fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) -> bool {
     let is_plain = |job: &AtomicJob| job.has_one_key() && job.steps[0].command.native.is_some();
     let mut keys = jobs.clone().map(|job| &job.steps[0].request[1]);
@@ -45,7 +54,7 @@ fn is_string_pipeline<'j>(jobs: &(impl Iterator<Item = &'j AtomicJob> + Clone)) 
 }
 
 impl Overlaps {
-    /// Records that the transaction of these jobs runs again.
+    /// Records that the transaction of these jobs has conflicted, and is retried.
     pub(super) fn record_conflict(&self, now: Micros, jobs: &[SubmittedJob]) {
         if is_string_pipeline(&jobs.iter().map(|submitted| &submitted.job)) {
             self.mark_contended(now, jobs[0].job.db);
@@ -61,7 +70,8 @@ impl Overlaps {
         self.registers_until.get(usize::from(db)).is_some_and(|until| now < until.get())
     }
 
-    /// Registers the keys of jobs, if they are such a pipeline and their database has had conflicts.
+    /// Registers the keys of these jobs, and chooses their queue. Returns `None` unless the jobs are a
+    /// pipeline of string commands, and their database has had conflicts lately.
     pub(super) fn register(&self, now: Micros, jobs: &[AtomicJob]) -> Option<Registration<'_>> {
         let db = jobs.first()?.db;
         if !self.is_contended(now, db) || !is_string_pipeline(&jobs.iter()) {

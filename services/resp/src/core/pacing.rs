@@ -1,8 +1,9 @@
-//! Time slices, deadlines and cancellation of an attempt.
+//! Time slices, deadlines and cancellation of an attempt. A front has one thread, so an attempt that has
+//! computed for one *time slice* yields to the other connections.
 //!
 //! # Invariants
-//! 1. At most one run of a command, one time slice of a script, or one round trip lies between two
-//!    clock checks.
+//! 1. An attempt checks the clock at least after each run of a command, each time slice of a script, and each
+//!    round trip.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,9 +18,10 @@ use crate::limits::{DISCONNECT_GRACE, MAX_SCANS_AFTER_CLOSE, TIME_SLICE};
 
 /// Running time after which a transaction accepts no more jobs.
 pub(super) const GROUP_TIME: Duration = Duration::from_millis(50);
-/// Running time after which a job no longer delays the commit of the jobs before it.
+/// A job that runs longer than this is split off, so that the jobs before it can commit without it.
 const SLOW_JOB: Duration = Duration::from_millis(100);
-/// Grace after the deadline, so that an operation times out first and names what it waited for.
+/// The attempt's timer fires this long after the deadline. So the operation's own timeout comes first, whose
+/// error says what the operation waited for.
 const DEADLINE_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -30,7 +32,7 @@ pub(super) struct AttemptTiming<'a> {
     pub(super) running: Option<&'a SubmittedJob>,
     /// The number of full scans by the running job.
     pub(super) walks: usize,
-    /// When the running job began in this attempt, if others have run before it.
+    /// Since when the running job has delayed the commit of earlier jobs. `None` for the attempt's first job.
     pub(super) holds_up_since: Option<Micros>,
 }
 
@@ -73,7 +75,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         }
     }
 
-    /// Fails if the client of a long scan has disconnected, or the running job delays others.
+    /// Fails if the running job scans keys for a client that has left, or if it has delayed the earlier jobs
+    /// for more than [`SLOW_JOB`].
     pub(super) fn check_cancelled(&self) -> Result<(), CommandFault> {
         let now = self.front.host.now();
         let is_abandoned = |running: &SubmittedJob| {
@@ -91,7 +94,8 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         }
     }
 
-    /// Awaits read-only work that has its own deadline, but only until the attempt's deadline.
+    /// Awaits `work`, but only until the attempt's deadline, which may be earlier than the timeout of `work`.
+    /// A timeout drops the future, so `work` must be read-only.
     pub(crate) async fn with_timeout<T, E: Into<CommandFault>>(
         &self,
         work: impl Future<Output = Result<T, E>>,

@@ -1,9 +1,10 @@
-//! Runs the commands on data that a connection has sent without waiting for their replies. `planning.rs`
-//! decides how.
+//! Runs a *pipeline*: the data commands that a client has sent without waiting for their replies. A single
+//! command is a pipeline of length 1. `planning.rs` chooses the next group of commands, and this file runs
+//! it.
 //!
 //! # Invariants
-//! 1. A command begins after the one before it has taken effect, or at the same instant. So no
-//!    client sees the commands of a pipeline out of order, unless the front was told to batch them.
+//! 1. A command takes effect after the command before it, or at the same instant. So no client sees the
+//!    commands of a pipeline out of order. Only `--unordered-pipelines` relaxes this.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -44,7 +45,8 @@ fn take_step(waiting: &mut VecDeque<ParsedRequest>) -> Step {
 }
 
 impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
-    /// Runs a data command, grouped with the following ones where that is faster.
+    /// Runs `first`, together with the next commands of `waiting` where that is faster. Commands that have
+    /// not run stay in `waiting`, and the caller calls again for them.
     pub async fn run_group(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>) {
         let front = self.front;
         if let Some(form) = first.command.blocks
@@ -70,7 +72,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         }
         let _running = latencies.run();
         let timed = plan.sample.map(|sample| latencies.begin(host.now(), sample));
-        // Each way leaves a number of commands for a transaction.
+        // `left` counts the commands that no fast path has answered. They run as a transaction.
         let left = match plan.way {
             GroupWay::Operations(operations) => {
                 let replies = front.run_natively(self.user, *self.db, &operations).await;
@@ -103,13 +105,14 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         (self.answer)(take_step(waiting).command.name, reply);
     }
 
-    /// Passes the replies of native operations on. An operation without one runs as a transaction.
+    /// Answers the commands that ran as native operations. A command whose reply is `None` has changed
+    /// nothing, and runs again as a transaction.
     async fn answer_operations(
         &mut self,
         replies: Vec<Option<Reply>>,
         waiting: &mut VecDeque<ParsedRequest>,
     ) {
-        // The connection charges the replies only when it has all of them.
+        // The connection charges the replies only after the whole group, so charge them here until then.
         let mut held = self.front.memory.charge();
         held.force(replies.iter().flatten().map(Reply::size).sum());
         for reply in replies {
@@ -146,7 +149,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
     ) -> usize {
         let front = self.front;
         let Some(replies) = front.run_mixed(self.user, *self.db, commands).await else {
-            // The next pipelines would probably fail in the same way.
+            // The next pipelines would probably fail in the same way, so send them to the queues for a while.
             front.queues.overlaps.mark_contended(front.host.now(), *self.db);
             return commands.len();
         };
@@ -170,7 +173,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 replied += reply.size();
                 self.answer_next(reply, waiting);
             }
-            // The connection charges and sends large replies before the rest runs.
+            // After large replies, the remaining `GET`s stay in `waiting`. The connection then charges and
+            // sends these replies before it reads more values.
             if keys.is_empty() || replied > SMALL_CHARGE {
                 return 0;
             } else if !reads.ends_unsettled {
@@ -180,7 +184,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         keys.len()
     }
 
-    /// Reserves memory for the replies of a batch, if the commands that wait may form one.
+    /// Reserves memory for the replies of an unordered batch. Returns `None` if no batch is possible, because
+    /// the pipeline must keep its order or has only one command.
     fn reserve_reads(&self, waiting: usize) -> Option<ReadWindow> {
         let is_unordered = self.is_unordered;
         planted::hook!(PIPELINES_UNORDERED => let is_unordered = true);
@@ -190,8 +195,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         Some(self.front.memory.window(MAX_BATCHED_READS.min(waiting)))
     }
 
-    /// Runs `len` commands as one transaction. If that ends early, the rest is requeued. Returns the
-    /// bytes of the replies.
+    /// Runs the next `len` commands as one transaction. If the transaction ends early, the commands that have
+    /// not run go back to `waiting`. Returns the bytes of the replies.
     async fn transact(&mut self, waiting: &mut VecDeque<ParsedRequest>, len: usize) -> usize {
         let jobs = Vec::from_iter((0..len).map(|_| AtomicJob::of(*self.db, take_step(waiting))));
         let names = Vec::from_iter(jobs.iter().map(|job| job.steps[0].command.name));

@@ -1,5 +1,9 @@
 //! Decides how the next commands of a pipeline run. [`plan`] is a pure function, and `pipeline.rs` executes
-//! its result.
+//! its result. The table `DECISIONS` in this file's tests has an example of each decision.
+//!
+//! - The *run* is the longest sequence of waiting commands that may share a transaction.
+//! - The *group* is the commands that run next: the whole run, or its beginning.
+//! - A *batch* is a group of native operations that are sent at once. Only `--unordered-pipelines` allows it.
 //!
 //! # Invariants
 //! 1. A group is the first waiting command and some that follow it without a gap.
@@ -22,10 +26,10 @@ use crate::commands::{Keys, NativeForm};
 use crate::data::{StoredValue, object_key};
 use crate::limits::{MAX_GROUP, MAX_GROUP_BYTES};
 
-/// Minimum length of a mixed group. A shorter one often finds its keys in the cache, and so saves a round
-/// trip as a transaction.
+/// Minimum length of a mixed group, which has both `GET`s and `SET`s. A shorter group often finds its keys in
+/// the key cache. A transaction then needs no reads, and is one round trip faster.
 const MIN_MIXED: usize = 6;
-/// A mixed group may have this many writes, or one for each [`COMMANDS_PER_WRITE`] commands.
+/// A mixed group may have this many writes, or one write in [`COMMANDS_PER_WRITE`] commands if that is more.
 const FEW_WRITES: usize = 3;
 const COMMANDS_PER_WRITE: usize = 8;
 
@@ -47,13 +51,13 @@ pub(super) trait PlanFacts {
     /// The master of a client's key, if the front knows it.
     fn master_of(&self, key: &Bytes) -> Option<ServerId>;
 
-    /// Whether transactions of this front wait for the object with this key.
+    /// Whether a transaction of this front uses or waits for the object with this key.
     fn is_queued(&self, key: &Bytes) -> bool;
 
     /// Whether pipelines of the database have conflicted lately.
     fn has_conflicts(&self) -> bool;
 
-    /// The measured latencies, if the cluster is far enough for two phases to save time.
+    /// The measured latencies, if round trips are so slow that a two-phase commit may be faster than slices.
     fn distant_latencies(&self) -> Option<DistantLatencies>;
 }
 
@@ -61,13 +65,14 @@ pub(super) trait PlanFacts {
 #[derive(Debug)]
 pub(super) struct GroupPlan {
     pub(super) way: GroupWay,
-    /// The latency that the duration of the group measures.
+    /// Which latency estimate the duration of this group updates, if any.
     pub(super) sample: Option<LatencySample>,
-    /// Whether the measured latencies have chosen the length of the group.
+    /// Whether the measured latencies decided between the whole run and its first slice.
     pub(super) follows_latencies: bool,
 }
 
-/// The ways to run a group. The first five bypass the transaction engine, and fall back to it if needed.
+/// The ways to run a group. All but `Transaction` are fast paths: they bypass the transaction engine, and
+/// fall back to it if needed.
 #[derive(Debug)]
 pub(super) enum GroupWay {
     /// One operation for each command. All are sent at once.
@@ -137,7 +142,8 @@ fn plan_across_masters(run: &[&Step], facts: &impl PlanFacts) -> GroupPlan {
     if is_whole {
         plan.sample = Some(LatencySample::AcrossMasters);
     } else if slice[0].command.native.is_none() && writes(slice[0]) {
-        // A client that sends no operations must also be able to show the distance.
+        // Time this write too, although it is no native operation. Otherwise a front whose clients send only
+        // commands such as `HSET` would never learn that its round trips are slow.
         plan.sample = Some(LatencySample::OneWrite);
     }
     plan
@@ -198,8 +204,8 @@ fn gather<T>(items: impl ExactSizeIterator<Item = Option<T>>) -> Option<Vec<T>> 
     Some(all)
 }
 
-/// Batches operations while their keys are distinct and their replies are sure to fit. Returns `None` if
-/// that gives fewer than two.
+/// Takes native operations from the start of `waiting`, until a key repeats or the replies might not fit in
+/// memory. Returns `None` if that gives fewer than two operations.
 fn batch(
     waiting: &VecDeque<ParsedRequest>,
     facts: &impl PlanFacts,
@@ -238,7 +244,8 @@ fn run_of(waiting: &VecDeque<ParsedRequest>) -> Vec<&Step> {
     }
     let mut bytes = first.size();
     for step in steps {
-        // A large command may need the memory that the commands before it free with their commit.
+        // A large command starts a new run. It may need memory that the earlier commands free only when they
+        // commit.
         let size = step.size();
         if bytes.max(size) >= MAX_GROUP_BYTES || !may_share(step) {
             break;
@@ -266,7 +273,8 @@ mod tests {
 
     const NOW: i64 = 5_000;
 
-    /// The situations of a front. The first letter of a key names its master, and transactions wait for `hot`.
+    /// The situation of the front in a test. The first letter of a key names its master. The key `hot` always
+    /// has a queue of transactions.
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Setting {
         Together,
@@ -364,7 +372,7 @@ mod tests {
         (Spread, "decrby a 2", "ops 1"),
         (Spread, "unlink a", "ops 1"),
         (Spread, "mget a b", "mget 1"),
-        // What one operation cannot answer is a transaction.
+        // A command that one operation cannot answer is a transaction.
         (Spread, "llen a", "tx 1"),
         (Spread, "del a b", "tx 1"),
         (Spread, "set a 1 get", "tx 1"),
@@ -382,7 +390,7 @@ mod tests {
         (Unordered, "set a 1; incr b; nonsense; get d", "ops 2"),
         (Unordered, "get a; get b; set c 1; get d; set e 1", "ops 3, ops 2"),
         (Unordered, "incr a; incr a; incr a; incr a", "tx 4"),
-        // A short run is split behind its leading reads, or before it removes a key that it has named.
+        // A short run is split after its leading reads, or if it removes a key that an earlier command names.
         (Together, "get a; set b 1", "ops 1, ops 1"),
         (Together, "get a; get b; incr c", "reads 2, ops 1"),
         (Together, "incr a; del a", "ops 1, ops 1"),
@@ -407,7 +415,7 @@ mod tests {
         (Spread, "set a 1; get a; incr a; get a", "tx 4"),
         (Spread, "hset a f 1; hset b f 1", "tx 1, tx 1"),
         (Spread, "mset a 1 b 1; eval script 1 a; eval script 1 b", "tx 1, tx 1, tx 1"),
-        // An operation joins a few commands on its key only if one of them commits anyway.
+        // In a short slice, an operation joins the transaction only if another command needs a commit anyway.
         (Spread, "incr a; expire a 9", "tx 2"),
         (Spread, "incr a; ttl a", "ops 1, tx 1"),
         (Spread, "incr a; incr a", "ops 1, ops 1"),

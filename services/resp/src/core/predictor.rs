@@ -1,8 +1,8 @@
-//! Predicts the keys that a script derives from its declared keys, such as `job:7:lock` from
-//! `job:7`. An attempt prefetches them with the declared keys, and saves a round trip for each.
+//! Predicts the keys that a script derives from its declared keys, such as `job:7:lock` from `job:7`. An
+//! attempt prefetches them with the declared keys, and saves a round trip for each.
 //!
 //! # Invariants
-//! 1. A wrong prediction costs one read. No result depends on it.
+//! 1. A wrong prediction costs one read. No reply depends on a prediction.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,7 +14,8 @@ use super::Step;
 
 /// Maximum number of tracked scripts. Above it, the predictor is cleared.
 const MAX_SCRIPTS: usize = 1_024;
-/// Maximum number of derived keys for one script, and of declared keys that they may come from.
+/// Maximum number of derived keys for one script. Also, only this many of its declared keys are tried as
+/// prefixes.
 const MAX_KEYS: usize = 16;
 const MAX_SUFFIX: usize = 64;
 
@@ -23,7 +24,8 @@ struct DerivedKey {
     /// The index of the declared key.
     from: usize,
     suffix: Box<[u8]>,
-    /// Whether it was missed twice. A suffix with an id in it seldom is.
+    /// Whether the script has missed a key with this suffix twice. Only then is the key predicted, because a
+    /// suffix that contains an id seldom comes again.
     is_recurring: bool,
 }
 

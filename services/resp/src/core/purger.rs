@@ -1,9 +1,9 @@
-//! Asks the masters for hashes that store overdue fields, and removes those fields. So their memory returns
-//! although no client uses the hash.
+//! The *purger* asks the masters for hashes with expired fields, and removes those fields. So their memory is
+//! freed even if no client uses the hash again.
 //!
 //! # Invariants
 //! 1. A master only names a hash. The removal is an ordinary transaction, which finds the fields itself.
-//! 2. A removal counts as shrinking, so a full cluster takes it.
+//! 2. A removal counts as shrinking the database, so a full cluster accepts it.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,16 +20,18 @@ use crate::data::client_key;
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
 
-/// How often a front asks for hashes, unless it has got many.
+/// How often the purger asks for hashes. After an answer with at least [`MAX_HASHES`], it asks again at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often it looks for databases that only other fronts have used, and reads the reference clock.
+/// How often the purger opens the databases that only other fronts have used, and reads a master's clock for
+/// `TIME`.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of hashes that are purged concurrently.
 const MAX_HASHES: usize = 32;
-/// Maximum number of fields that one transaction removes. Commands on the hash run between two of them.
+/// Maximum number of fields that one transaction removes. Clients' commands on the hash run between two such
+/// transactions.
 pub(super) const MAX_PURGED_FIELDS: u64 = 64;
 
-/// The job that removes up to `fields` overdue fields of a hash. `key` is that of its object.
+/// The job that removes up to `fields` expired fields of a hash. `key` is the key of the hash's object.
 pub(super) fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {
     let request = vec![Bytes::new(), client_key(key)?, fields.to_string().into()];
     Some(AtomicJob::of(db, Step { command: &PURGE_FIELDS, request }))
@@ -44,7 +46,7 @@ pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
         if now >= next_discovery {
             next_discovery = now + DISCOVERY_INTERVAL;
             for db in 0..DATABASES {
-                // The next discovery retries.
+                // Ignore an error, because the next discovery retries.
                 let _ = front.databases.existing(db).await;
             }
         }
@@ -75,7 +77,7 @@ async fn purge_database<H: FrontHost>(front: &Rc<FrontCore<H>>, db: u8) -> Resul
     let keys = Vec::from_iter(due.into_iter().map(|hash| Bytes::from(hash.key)));
     for some in keys.chunks(MAX_HASHES) {
         let results = join_all(some.iter().map(|key| purge_hash(front, db, key))).await;
-        // The master names such a hash again.
+        // No retry is needed here, because the master reports the hash again.
         if let Some(fault) = results.into_iter().find_map(Result::err) {
             tracing::debug!(db, why = fault.text(), "expired fields stay for the moment");
         }

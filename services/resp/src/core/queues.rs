@@ -1,22 +1,22 @@
-//! Lets the jobs of a front that begin with the same key wait for each other, and share a transaction.
-//! So a hot list does not conflict with itself.
+//! Queues the jobs of a front by their first key. The jobs in a queue share a transaction, so the clients of
+//! one front do not conflict with each other on a hot key.
 //!
-//! Pipelines of `GET`s and `SET`s can meet on [any of their keys](super::overlaps).
-//!
-//! Say that 50 clients push to one list. As rivals, 49 of them would retry after each commit. Instead:
+//! Say that 50 clients push to one list. With a transaction each, 49 of them would conflict and retry after
+//! the first commit. With a queue, two commits are enough:
 //!
 //! ```text
 //!  commit 1:  [client 1]              2 to 50 arrive, and wait
 //!  commit 2:  [clients 2 to 50]       one read and one write of the root
 //! ```
 //!
-//! If a shared transaction is refused, its halves run separately, so each command gets its own
-//! error.
+//! If a shared transaction is refused, `transaction.rs` bisects it, so only the job at fault gets the error.
+//! Pipelines of `GET`s and `SET`s have many keys, and `overlaps.rs` chooses their queue.
 //!
 //! # Invariants
-//! 1. Only users who may write a database wait in its queues, so no other user can hold a key.
-//! 2. A queue is ordered by deadline, and each job ends by its own. So no job waits beyond its
-//!    deadline, except that a blocking command awaits a commit that may have popped its element.
+//! 1. Only users who may write a database wait in its queues. So a user without that right cannot hold up a
+//!    key.
+//! 2. A queue is ordered by deadline, and each job ends by its own deadline. So no job waits beyond its
+//!    deadline. The exception is a blocking command, which awaits a commit that may have popped its element.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -39,14 +39,15 @@ use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, S
 use crate::data::{CHANNELS, DbKey, LOG_HEAD};
 use crate::limits::MAX_GROUP;
 
-/// Maximum number of keys with which a command may join the queue of any of them. The workers of
-/// job queues shuffle their keys.
+/// A command with up to this many keys joins an existing queue of any of them, and not only of its first key.
+/// Workers of job queues shuffle the keys of their `BRPOP`, and should still meet in one queue.
 const MAX_CANDIDATE_KEYS: usize = 16;
-/// A running job gets a grace period of the deadline divided by this. An ordinary commit has ended
-/// by then, with a more exact error.
+/// The front times out a running job only after a grace period, which is the deadline divided by this. An
+/// ordinary commit has ended by then, and gives a more exact error.
 const GRACE_DIVISOR: u32 = 8;
 
-/// The results of the first jobs, at least one, and the jobs that have not run.
+/// The results of the jobs that have run, and the remaining jobs, which the caller may submit again. At least
+/// the first job has a result.
 pub type SubmitResults = (Vec<Result<JobOutcome, CommandFault>>, Vec<AtomicJob>);
 
 /// The jobs of one connection.
@@ -69,7 +70,7 @@ impl WaitingJobs {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum QueueName {
     Key(DbKey),
-    /// Pipelines that overlap, by the number of their queue.
+    /// A queue of pipelines that have keys in common. [`Overlaps`] assigns its number.
     Pipelines(u64),
 }
 
@@ -85,8 +86,8 @@ fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
 }
 
 impl Queues {
-    /// Chooses the key in whose queue these jobs wait. It belongs to their first command with keys.
-    /// Jobs that publish use the head of the message log, because they all change it.
+    /// Chooses the key in whose queue these jobs wait: a key of their first command that has keys. Jobs that
+    /// publish wait for the head of the message log instead, because every publisher changes that object.
     fn choose(&self, jobs: &[AtomicJob]) -> Option<DbKey> {
         if jobs.iter().any(|job| job.steps.iter().any(Step::publishes)) {
             return Some((CHANNELS, LOG_HEAD.into()));
@@ -101,7 +102,8 @@ impl Queues {
         })
     }
 
-    /// Whether transactions of this front have a key. A plain operation would seldom find it unlocked.
+    /// Whether a transaction of this front uses or waits for a key. A command on that key should join the
+    /// queue, because a native operation would seldom find the key unlocked.
     pub(super) fn has(&self, db: u8, key: &Bytes) -> bool {
         let all = self.by_key.borrow();
         !all.is_empty() && all.contains_key(&QueueName::Key((db, key.clone())))
@@ -118,7 +120,8 @@ impl Queues {
         queue.front()?.jobs[0].deadline
     }
 
-    /// Dequeues the next waiters that have the same user. Removes the queue if it is empty.
+    /// Dequeues the waiters for the next transaction, which must all have the same user. Removes the queue if
+    /// it was empty.
     fn next_group(&self, name: &QueueName) -> Vec<WaitingJobs> {
         let mut all = self.by_key.borrow_mut();
         let mut group = Vec::<WaitingJobs>::new();
@@ -142,7 +145,7 @@ impl Queues {
 }
 
 impl<H: FrontHost> FrontCore<H> {
-    /// Runs jobs in their order, when it is their turn.
+    /// Runs jobs in their order, after they have waited in the queue of their key.
     pub async fn submit(
         self: &Rc<Self>,
         user: &User,
@@ -166,7 +169,8 @@ impl<H: FrontHost> FrontCore<H> {
         let results = match name {
             Some(name) => self.enqueue(name, user, jobs).await,
             None => {
-                // Without the box, each job in a queue would carry this large future too.
+                // This future is large. Without the box, it would also enlarge the future of every queued
+                // job.
                 let results = Box::pin(self.run_first(user, &jobs)).await;
                 let rest = jobs.split_off(results.len());
                 (results, unsubmitted(rest))
@@ -195,8 +199,9 @@ impl<H: FrontHost> FrontCore<H> {
         ended.await.expect("a queue answers all who wait in it")
     }
 
-    /// Times out the jobs that share or await the transaction of a blocking command, whose commit can outlast
-    /// their deadlines. `counts` says how many of the running `jobs` each member of the `group` has.
+    /// Times out the jobs that share the transaction of a blocking command, or are queued behind it. The
+    /// commit of a pop may run far beyond the deadline, and the other jobs must not wait that long.
+    /// `counts[i]` is the number of `jobs` that belong to `group[i]`.
     async fn enforce_deadlines(
         &self,
         name: &QueueName,
@@ -206,7 +211,7 @@ impl<H: FrontHost> FrontCore<H> {
     ) -> ! {
         loop {
             let now = self.host.now();
-            // A job that comes later has a later deadline.
+            // A job that arrives during the sleep has a deadline after `next`, so it is not missed.
             let mut next =
                 self.queues.time_out(name, now, self.deadline).unwrap_or(now + self.deadline);
             let mut first = 0;

@@ -1,15 +1,16 @@
-//! Reads ahead for scripts that number their keys, as job queues do. If the scripts of one attempt wait for
-//! `job:7` and then for `job:8`, its later calls of that script will probably need the following keys.
+//! Prefetches keys for scripts that number their keys, as job queues do. Say that one call of a script misses
+//! `job:7`, and the next call in the same attempt misses `job:8`. If two more calls follow, the attempt reads
+//! `job:9` and `job:10` together with `job:8`, and saves two round trips.
 //!
 //! # Invariants
-//! 1. A wrong guess reads up to [`MAX_READ_AHEAD`] unused keys. No result depends on it.
+//! 1. A wrong guess reads up to [`MAX_READ_AHEAD`] unused keys. No reply depends on a guess.
 
 use ramkeep_wire::limits::MAX_KEY;
 
 use crate::data::DbKey;
 use crate::protocol::numbers::integer;
 
-/// Keys that are read ahead at once.
+/// Maximum number of keys that are prefetched at once.
 const MAX_READ_AHEAD: usize = 32;
 
 /// Detects consecutive numbers among the keys that an attempt waits for.
@@ -18,7 +19,7 @@ pub(super) struct ReadAhead {
     expected: Option<DbKey>,
 }
 
-/// The key with the next number at its end.
+/// The same key with its final number increased by one: `job:8` for `job:7`.
 fn successor(db_key: &DbKey) -> Option<DbKey> {
     let (db, key) = db_key;
     let digits = key.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
@@ -28,7 +29,8 @@ fn successor(db_key: &DbKey) -> Option<DbKey> {
 }
 
 impl ReadAhead {
-    /// Records that a script waits for a key. Returns the keys to read with it, for its `later_calls`.
+    /// Records that a script has missed a key. If that key continues a sequence, returns the next keys: one
+    /// for each of the script's `later_calls` in this attempt.
     pub(super) fn after(&mut self, missed: &DbKey, later_calls: usize) -> Vec<DbKey> {
         let is_sequential = self.expected.as_ref() == Some(missed);
         let count = if is_sequential { later_calls.min(MAX_READ_AHEAD) } else { 0 };

@@ -1,9 +1,14 @@
-//! Asks the masters for *orphans*, the collections that have lost their keys, and removes their parts. If a
-//! database with a policy is still too full after that, the reclaimer lets keys be [evicted](super::eviction).
+//! The *reclaimer* asks the masters for *orphans*, the collections that have lost their keys, and removes
+//! their parts. If a database with an eviction policy is still too full after that, the reclaimer tells the
+//! masters to [evict](super::eviction) keys.
+//!
+//! The reclaimer works in *rounds*. In each round, it *visits* the databases that are due. A visit *claims*
+//! the orphans at their masters, so that other fronts do not remove the same parts.
 //!
 //! # Invariants
-//! 1. A round that a [write](super::throttle) has asked for covers all databases, and also waits for the orphans
-//!    that other fronts have claimed.
+//! 1. If a [waiting write](super::throttle) has asked for a round, that round visits all databases. It also
+//!    waits until other fronts have removed the orphans that they have claimed, because the write may need
+//!    that memory.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -25,13 +30,15 @@ use crate::limits::DATABASES;
 const PARTS_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum interval for a database without parts.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval after a visit that has found garbage. More of it gathers meanwhile, and shares the next commits.
+/// The interval after a visit that has found garbage. More garbage gathers meanwhile, so the next visit
+/// removes it with fewer commits.
 const GARBAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval under memory pressure. An interval doubles with each visit that finds no work.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// How often a front asks whether other fronts have finished their claims.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// While garbage keeps coming, keys are evicted only for an excess that has lasted for this number of visits.
+/// While visits keep finding garbage, keys are evicted only if the masters are too full at this many visits
+/// in a row.
 const EXCESS_SAMPLES: usize = 3;
 
 struct DatabaseReclaimer<'a, H: FrontHost> {
@@ -41,7 +48,7 @@ struct DatabaseReclaimer<'a, H: FrontHost> {
     claimant: u64,
     due: Micros,
     interval: Duration,
-    /// The masters' excess at the latest visits, as fractions.
+    /// By how much the masters were too full at the latest visits, as fractions of their evictable bytes.
     excesses: Vec<f64>,
 }
 
@@ -99,14 +106,14 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
             front.throttle.pace(self.db, None);
             return Ok(IDLE_INTERVAL);
         };
-        // This is read before the masters are asked, because their answer may lack the garbage of
-        // later writes.
+        // Read the count before asking the masters. Their answer covers the garbage of the writes so far, but
+        // may lack that of later writes.
         let written = front.throttle.written(self.db);
         let usage = table.usage(|_| Some(EvictionTask::ClaimOrphans(self.claimant))).await?;
         let counts = usage.counts();
         let has_backlog =
             usage.masters.iter().any(|master| master.orphans.len() >= MAX_CLAIMED_ORPHANS);
-        // Parts come and go, so a cache that has had some stays paced.
+        // A database that has had parts will probably get more, so it stays paced while it has none.
         let expects_parts = counts.parts > 0 || front.throttle.is_paced(self.db);
         let is_paced = has_backlog || (expects_parts && front.databases.evicts(self.db));
         front.throttle.pace(self.db, is_paced.then_some(counts.bytes));
@@ -141,13 +148,13 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
         })
     }
 
-    /// Releases this front's claims. Returns whether other fronts had claims, and waits for those
-    /// if `needs_space` is set.
+    /// Releases this front's claims. Returns whether other fronts had claims. With `needs_space`, waits until
+    /// those fronts have removed their orphans.
     async fn release(&self, table: &HostTable<H>, needs_space: bool) -> Result<bool, Error> {
         let release = || table.usage(|_| Some(EvictionTask::ReleaseOrphans(self.claimant)));
         let mut awaited = orphans_of(&release().await?);
         let had_claims = !awaited.is_empty();
-        // A front that keeps failing renews its claim.
+        // Limit the wait, because a front whose removals keep failing renews its claim forever.
         let deadline = self.front.host.now() + CLAIM_TIMEOUT;
         while needs_space && !awaited.is_empty() && self.front.host.now() < deadline {
             self.front.host.sleep(CLAIM_POLL_INTERVAL).await;
@@ -158,7 +165,9 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
         Ok(had_claims)
     }
 
-    /// The fraction of keys to evict. A single `excess` that included garbage is not conclusive.
+    /// The fraction of keys to evict. If the visit has found garbage, the `excess` included that garbage, and
+    /// may be gone now. So the result is then `None` until [`EXCESS_SAMPLES`] visits in a row have seen an
+    /// excess, and is the smallest of them.
     fn share_to_evict(&mut self, excess: Option<f64>, had_garbage: bool) -> Option<f64> {
         match excess {
             Some(share) if had_garbage => self.excesses.push(share),

@@ -1,8 +1,10 @@
-//! Tells from one refusal for lack of space which further jobs of its group would get it too.
+//! Fails jobs quickly in a full cluster. After one job of a group was refused for lack of space, this file
+//! predicts which later jobs would be refused too. Bisection alone would need a failed commit for each job.
 //!
-//! Say that 250 pushes and a pop wait for a full list. Their shared commit fails, and so does the first push alone.
-//! The rest then shares one attempt, which undoes each job that adds as much, and gives it the same error. The pop
-//! ends that attempt, because it makes room.
+//! Say that 250 pushes and a pop wait for a list in a full database. Their shared commit fails, and so does
+//! the first push alone. The remaining jobs then share one attempt. That attempt rolls back each job that
+//! adds at least as many bytes as the first push, and gives it the same error. The pop frees memory, so the
+//! prediction no longer holds, and the attempt ends there.
 
 use std::cell::{Cell, RefCell};
 
@@ -28,9 +30,11 @@ struct RefusedJob {
 pub(super) struct Refusals {
     /// Whether attempts must write as little as they can.
     pub(super) is_full: Cell<bool>,
-    /// Whether a job has waited for garbage to go since the last commit, so that no other needs to.
+    /// Whether a job has waited in vain for the removal of garbage since the last commit. Later jobs then do
+    /// not wait again.
     pub(super) has_waited: Cell<bool>,
-    /// The one database that the last attempt has grown, the bytes, and whether it has also published.
+    /// Set if the last attempt has grown exactly one database: that database, the added bytes, and whether
+    /// the attempt has also published a message.
     last_growth: Cell<Option<(u8, u64, bool)>>,
     last_shrinks: Cell<bool>,
     jobs: RefCell<Vec<RefusedJob>>,
@@ -40,7 +44,8 @@ fn first_key(job: &AtomicJob) -> Option<&Bytes> {
     job.steps.iter().find_map(|step| step.command.keys_of(&step.request).next())
 }
 
-/// Whether a job pushes at least as much to a list as another, so that it need not even run.
+/// Whether `job` pushes at least as many bytes to the same list as `other`. If `other` was refused, `job`
+/// gets the same error without running.
 pub(super) fn pushes_as_much(job: &AtomicJob, other: &AtomicJob) -> bool {
     let ([step], [earlier]) = (&job.steps[..], &other.steps[..]) else { return false };
     step.command.adds_to == Some(KeyType::List)
@@ -52,17 +57,17 @@ pub(super) fn pushes_as_much(job: &AtomicJob, other: &AtomicJob) -> bool {
 }
 
 impl Refusals {
-    /// Whether a refusal is known that later jobs can share.
+    /// Whether a refusal is recorded, from which the refusals of later jobs can be predicted.
     pub(super) fn are_known(&self) -> bool {
         !self.jobs.borrow().is_empty()
     }
 
-    /// Whether the job of the last attempt should wait for garbage to go.
+    /// Whether the job of the last attempt should wait for the removal of garbage.
     pub(super) fn may_wait(&self) -> bool {
         !self.has_waited.get() && !self.last_shrinks.get()
     }
 
-    /// Call this after a job that may have made room.
+    /// Forgets all refusals. Call this after a job that may have freed memory.
     pub(super) fn forget(&self) {
         self.jobs.borrow_mut().clear();
     }
@@ -75,10 +80,11 @@ impl Refusals {
             .set(only.map(|(db, bytes)| (db, bytes, keyspace.changes_database(CHANNELS))));
     }
 
-    /// Records that the last attempt, of this job alone, has lacked space.
+    /// Records that this job, alone in its transaction, was refused for lack of space.
     pub(super) fn record_refusal(&self, job: &AtomicJob, fault: &CommandFault) {
         self.has_waited.set(true);
-        // A message takes memory that the growth leaves out.
+        // A published message takes memory that `bytes` does not include. So if the job has published, the
+        // message may have caused the refusal, and only a refusal by the quota predicts anything.
         if let Some((db, bytes, publishes)) = self.last_growth.take()
             && (!publishes || *fault == Error::QuotaExceeded.into())
         {
@@ -87,8 +93,9 @@ impl Refusals {
         }
     }
 
-    /// The refusal of the job that has run since the savepoint, if it adds as much as a refused one. If it may
-    /// have made room, all refusals are forgotten.
+    /// Predicts the refusal of the job that has just run since the savepoint. Returns the error of an earlier
+    /// refused job if this job adds at least as many bytes. If this job may have freed memory, all refusals
+    /// are forgotten.
     pub(super) fn judge<H: FrontHost>(
         &self,
         databases: &Databases<H>,
@@ -99,7 +106,8 @@ impl Refusals {
         let mut keys = keyspace
             .changed_since(SavepointOf::Job)
             .filter(|((db, key), _)| *db < DATABASES && !is_part(key));
-        // The growth counts neither a value that was replaced without a read, nor the parts of an old value.
+        // A job can free memory that `growth` does not show: a value that it has replaced without a read, or
+        // the parts of an old value.
         let may_free = keys.any(|(db_key, new)| {
             let parts = keyspace.fetched(db_key).and_then(|old| id_of_parts(&old.value));
             !keyspace.is_fetched(db_key)
@@ -117,7 +125,9 @@ impl Refusals {
 }
 
 impl RefusedJob {
-    /// Another key may lie on a master with free memory, or may evict the refused one.
+    /// Whether `job` meets the same limit as this refused job. With the same key, it does. With another key,
+    /// it must share the quota or the master, because another master may have free memory. The database must
+    /// then also have no eviction policy, because the other key could evict the refused key.
     fn shares_limit<H: FrontHost>(&self, databases: &Databases<H>, job: &AtomicJob) -> bool {
         let table = databases.known(self.db).filter(|_| !databases.evicts(self.db));
         let master = |key: Option<&Bytes>| databases.host.master_of(&table.as_ref()?.handle, key?);

@@ -2,11 +2,12 @@
 //!
 //! # Invariants
 //! 1. Each reading is later than the one before, unless the wall clock is set back by more than
-//!    [`MAX_LEAD_MICROS`]. So scripts can name entries by it.
+//!    [`MAX_LEAD_MICROS`]. So a script can use the time as a unique name for an entry.
 
 use std::cell::Cell;
 
-/// How far the readings may be ahead of the wall clock, which times to live follow.
+/// How far the readings may run ahead of the wall clock. The lead must stay small, because keys expire by the
+/// wall clock.
 const MAX_LEAD_MICROS: i64 = 1_000_000;
 
 /// A strictly increasing clock. It stores its latest reading.

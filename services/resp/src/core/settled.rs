@@ -1,10 +1,13 @@
-//! Reads several strings in one round trip, as they were at one instant.
+//! The fast path for `MGET` and for several `GET`s: reads the strings in one round trip, as they were at one
+//! instant.
 //!
-//! A read is *settled* if its key has not changed since a time that its master had reported to this
-//! front before the first read was sent.
+//! Reads on several masters happen at different times, so a transaction would need a second round trip to
+//! validate them. A *dated read* avoids that. With the value, the master returns its current time, and the
+//! time since which the key is unchanged. The front remembers the latest time that each master has reported.
 //!
-//! Reads on several masters happen at different times, and a transaction would need a second round trip
-//! to validate them. Here each master says instead since when its key is unchanged, in its own time:
+//! A read is *settled* if its key has not changed since a time that its master had reported before the front
+//! sent the first read. The key then had this value when the first read was sent. Only times of the same
+//! master are compared, so the masters' clocks need not agree:
 //!
 //! ```text
 //!         reported before   unchanged since
@@ -13,9 +16,10 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Settled reads show the instant at which the first was sent (rule `settle-reads-by-timestamp`).
-//! 2. In a pipeline, the first read that is not settled counts at its own time. Those after it are
-//!    read again.
+//! 1. Settled reads show the state at the instant when the first read was sent
+//!    (rule `settle-reads-by-timestamp`).
+//! 2. In a pipeline, the first unsettled read is still answered, and takes effect when its master served it.
+//!    The reads after it may have been served earlier, so they are repeated.
 
 use std::cell::{Cell, RefCell};
 
@@ -31,7 +35,8 @@ use crate::data::{KeyLookups, KeyType, StoredValue};
 use crate::limits::MAX_UNREAD;
 use crate::protocol::Reply;
 
-/// Number of rounds before falling back to a transaction. The first may only refresh the times.
+/// Number of rounds of reads before the front falls back to a transaction. The first round can fail only
+/// because the front's times were old. It refreshes them, so a second round is worth trying.
 pub(super) const ROUNDS: usize = 2;
 /// Number of rounds after which the times are cleared, which drops masters that no longer exist.
 const RESET_INTERVAL: u32 = 1 << 14;
@@ -64,11 +69,12 @@ impl MasterTimes {
 
 type StringRead = Result<Option<StoredValue>, CommandFault>;
 
-/// The results of the first keys of a round.
+/// The results of one round of reads. They may cover only the first of the requested keys.
 #[derive(Debug, Default)]
 pub(super) struct DatedReads {
     pub(super) results: Vec<StringRead>,
-    /// Whether the last one is not settled. If results lack for another reason, a transaction must read them.
+    /// Whether the last result is unsettled. Another round can then read the remaining keys. If results are
+    /// missing for any other reason, a transaction must read those keys.
     pub(super) ends_unsettled: bool,
 }
 
@@ -87,7 +93,7 @@ fn dated(result: Result<Outcome, Error>) -> Result<(ReadDates, Option<StoredValu
 }
 
 impl<H: FrontHost> FrontCore<H> {
-    /// Reads the objects with these keys, up to the first that is not settled.
+    /// Reads the objects with these keys. The results end with the first unsettled read, or earlier.
     pub(super) async fn read_dated(&self, user: &User, db: u8, keys: &[Bytes]) -> DatedReads {
         let table = match self.databases.open(user, db, Rights::READ).await {
             Ok(table) => table,
@@ -97,7 +103,8 @@ impl<H: FrontHost> FrontCore<H> {
         };
         let mut reads =
             DatedReads { results: Vec::with_capacity(keys.len()), ends_unsettled: false };
-        // This is a copy, because times that arrive during the round prove nothing about its start.
+        // Compare with a copy of the times. A time that arrives during the round proves nothing about the
+        // round's start.
         let times = self.times.begin_round();
         let mut charge = self.memory.charge();
         let mut bytes = 0;
@@ -112,7 +119,7 @@ impl<H: FrontHost> FrontCore<H> {
                     _ if is_over => {}
                     Ok((_, Some(object))) if object.kind() == KeyType::LongString => is_over = true,
                     Ok((dates, object)) => {
-                        // The reply is a second copy.
+                        // Count each value twice, because the reply copies it.
                         bytes += 2 * object.as_ref().map_or(0, |object| object.value.len());
                         if bytes > MAX_UNREAD || charge.resize(bytes).is_err() {
                             return reads;
@@ -149,7 +156,7 @@ impl<H: FrontHost> FrontCore<H> {
                 Ok(objects) => objects,
                 Err(fault) => return Some(fault.into()),
             };
-            // One read shows one instant by itself.
+            // A single read is atomic even if it is unsettled.
             if !reads.ends_unsettled || keys.len() == 1 {
                 let objects = (objects.len() == keys.len()).then_some(objects)?;
                 self.count_lookups(KeyLookups::of(objects.iter().map(Option::is_some)));

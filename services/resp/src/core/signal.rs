@@ -16,7 +16,7 @@ impl TaskSignal {
         }
     }
 
-    /// Registers the task that the next raise wakes.
+    /// Registers the task that the next call of [`Self::raise`] wakes.
     pub fn listen(&self, cx: &Context<'_>) {
         self.0.replace(Some(cx.waker().clone()));
     }

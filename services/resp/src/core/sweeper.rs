@@ -1,9 +1,11 @@
-//! Finds the large collections that the registry lacks, because their table was restored or loaded
-//! without it, and lists them for the [collector](super::collector).
+//! The *sweeper* adds missing collections to the registry, so that the [collector](super::collector) can find
+//! their garbage. Entries are missing if a table was restored or loaded without the registry. A sweep scans a
+//! whole table.
 //!
 //! # Invariants
-//! 1. A sweep leaves an expiring marker with the marks of its table and of the registry. So it is
-//!    repeated when either is replaced, and no other front repeats it sooner.
+//! 1. A sweep ends by writing a *marker* into the registry, and no front sweeps the table while the marker is
+//!    valid. The marker expires after a week. It holds the marks of the table and of the registry, so it also
+//!    becomes invalid when either table is replaced.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -68,7 +68,8 @@ impl<H: FrontHost> HostTable<H> {
         self.host.is_on_one_master(&self.handle)
     }
 
-    /// Divides all hashes among the masters that the host's map names. Without a map, they are one part.
+    /// The ranges of key hashes that each master owns, according to the cached tablet map. Without a map,
+    /// returns the whole range under `None`.
     pub(super) fn hashes_by_master(&self) -> BTreeMap<Option<ServerId>, HashRanges> {
         let Some(tablets) = self.host.tablets_of(&self.handle) else {
             return BTreeMap::from([(None, vec![UsageOfMasters::ALL_HASHES])]);
@@ -126,15 +127,16 @@ impl<H: FrontHost> HostTable<H> {
         self.step(cursor, None, |_| true).await
     }
 
-    /// A scan step that lists about `keys` keys of each master. It may omit parts, and truncate a
-    /// value to its type. It fails at the first page that `admits` refuses.
+    /// A scan step that lists about `keys` keys of each master. Masters may leave out parts, and may cut a
+    /// value down to the bytes that show its type. The step fails at the first page for which `admits`
+    /// returns false.
     pub async fn list_step(
         &self,
         cursor: u64,
         keys: u32,
         admits: impl Fn(&Page) -> bool,
     ) -> Result<ScanStep, Error> {
-        // The last key of a page is left for the next step.
+        // Ask for one more key, because the scan leaves the last key of a page for the next step.
         self.step(cursor, Some(keys + 1), admits).await
     }
 
@@ -152,7 +154,8 @@ impl<H: FrontHost> HostTable<H> {
         scan_step(self.id, cursor, KeyListing::CURSOR_BITS, keys, hasher, run).await
     }
 
-    /// Queries the usage of the table's masters. `task` gives each one's eviction task, by index.
+    /// Queries the usage of the table's masters. `task(i)` is the eviction task to send to the master with
+    /// index `i`.
     pub async fn usage(
         &self,
         task: impl Fn(usize) -> Option<EvictionTask>,
@@ -162,7 +165,8 @@ impl<H: FrontHost> HostTable<H> {
         UsageOfMasters::ask(self.id, task, run).await
     }
 
-    /// Reads keys as a hint for background work. Eviction does not count that as a use.
+    /// Reads keys for a background task, which may use the result only as a hint. Unlike a plain read, this
+    /// does not make the keys look recently used to eviction.
     pub async fn peek<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Object>>, Error> {
         let peek = |at: usize| AnyOperation::Peek { table: self.id, key: keys[at].as_ref() };
         let results = self.run_all(keys.len(), peek).await.into_iter();

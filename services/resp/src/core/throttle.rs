@@ -1,9 +1,11 @@
-//! Lets writes wait for the [reclaimer](super::reclaimer), so that garbage goes before anything is refused or
-//! evicted.
+//! Backpressure on writes: lets them wait for the [reclaimer](super::reclaimer). So garbage is removed before
+//! a write gets `OOM`, or a live key is evicted. Writes wait in two cases:
 //!
-//! A write that was refused waits for a round of the reclaimer, and is retried. Masters evict without refusing,
-//! so a database with a policy and parts is *paced*: between two rounds it may grow only by an allowance, and by
-//! what is freed. A database whose garbage piles up is paced too.
+//! - The cluster has refused a write for lack of space. The write waits for a round of the reclaimer, and is
+//!   then retried.
+//! - The database is *paced*: between two rounds it may grow only by an *allowance*, plus the bytes that the
+//!   reclaimer frees. A database with parts and an eviction policy is paced, because its masters would refuse
+//!   nothing, and evict live keys instead. A database whose garbage piles up is paced too.
 //!
 //! For example, a database of 640 MiB has an allowance of 10 MiB:
 //!
@@ -11,10 +13,11 @@
 //!  written bytes:  ... covered |<--- 10 MiB pass --->| these wait for the reclaimer
 //! ```
 //!
-//! If the reclaimer frees 3 MiB, `covered` advances, and 3 MiB more pass.
+//! If the reclaimer frees 3 MiB, `covered` advances by 3 MiB, and writes of that size pass.
 //!
 //! # Invariants
-//! 1. No write waits for a reclaimer that is not running, or has stalled. It stalls while a tablet is down.
+//! 1. No write waits for a reclaimer that is not running, or has stalled. The reclaimer stalls while a tablet
+//!    is down.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -47,7 +50,8 @@ struct GrowthBudget {
     allowance: Cell<Option<u64>>,
     /// The bytes of all writes that have asked for admission.
     written: Cell<u64>,
-    /// The part of `written` that no garbage precedes, or that reclaimed garbage has offset.
+    /// The part of `written` that no longer counts against the allowance. Either the garbage of those writes
+    /// is gone, or the reclaimer has freed as many bytes.
     covered: Cell<u64>,
 }
 
@@ -84,7 +88,7 @@ impl WriteThrottle {
         self.budget(db).allowance.update(|allowance| allowance.or(Some(MIN_ALLOWANCE)));
     }
 
-    /// Paces a database that has this size, or ends its pacing.
+    /// Sets the allowance of a database from its size in `bytes`. `None` ends its pacing.
     pub(super) fn pace(&self, db: u8, bytes: Option<u64>) {
         let allowance = bytes.map(|bytes| (bytes / ALLOWANCE_DIVISOR).max(MIN_ALLOWANCE));
         self.budget(db).allowance.set(allowance);
@@ -113,7 +117,7 @@ impl WriteThrottle {
         self.budget(db).written.get()
     }
 
-    /// Records that all garbage is gone that existed when `written` bytes had been admitted.
+    /// Records that the reclaimer has removed all garbage that the first `written` bytes of writes have left.
     pub(super) fn record_clean(&self, db: u8, written: u64) {
         self.budget(db).covered.update(|covered| covered.max(written));
     }
@@ -160,7 +164,8 @@ impl WriteThrottle {
     /// Waits until parts are removed, or a round ends. Returns false at the deadline, or after a stall.
     async fn await_progress(&self, host: &impl FrontHost, deadline: Micros) -> bool {
         let now = host.now();
-        // All writes share this time, so a stall delays them once, and not each anew.
+        // All writes measure a stall from the same start. So a stall delays writes for 2 s in all, and not
+        // each new write for another 2 s.
         let since = self.waiting_since.get().unwrap_or(now);
         self.waiting_since.set(Some(since));
         let deadline = deadline.min(since + STALL_TIMEOUT);
@@ -178,7 +183,7 @@ impl WriteThrottle {
 pub(super) struct RefusedWrite {
     deadline: Micros,
     rounds: u32,
-    /// The round that it waits for, unless that has ended.
+    /// The round that the write waits for. `None` once that round has ended.
     round: Option<u64>,
     /// The reclaimer's count of removals when the write asked for its last round.
     removals: Option<u64>,
@@ -190,8 +195,9 @@ impl RefusedWrite {
         Self { deadline, rounds: 0, round: None, removals: None }
     }
 
-    /// Waits for garbage to go. Returns whether a retry may succeed. The first round is worth a retry even if
-    /// it finds nothing, because the garbage may have gone since the refusal.
+    /// Waits for the reclaimer to remove garbage. Returns whether a retry may succeed. The first round is
+    /// worth a retry even if it finds nothing, because the garbage may have been removed just after the
+    /// refusal.
     pub(super) async fn await_space(
         &mut self,
         host: &impl FrontHost,

@@ -1,19 +1,20 @@
 //! Runs jobs as transactions of the cluster.
 //!
-//! Jobs of different clients share a commit, but one job's fault must not fail the others. The error
-//! does not name the job, so the group is bisected. If the third of 4 jobs lacks a right:
+//! Jobs of different clients share a commit, but one job's fault must not fail the others. The error does not
+//! name the job, so the front bisects the group. If the third of 4 jobs lacks a right:
 //!
 //! ```text
 //!  [1 2 3 4] fails -> [1 2] commits -> [3 4] fails -> [3] gets the error -> [4] commits
 //! ```
 //!
 //! # Invariants
-//! 1. A reply is sent only after its transaction has committed, or has validated all its reads.
-//!    That holds for errors too, because inconsistent parts cause some, but not for a lack of work memory.
+//! 1. A reply is sent only after its transaction has committed, or has validated all its reads. This includes
+//!    error replies, because a concurrent change can make a collection look damaged. Only the error for a
+//!    lack of work memory is sent without validation.
 //! 2. One deadline covers all attempts of a job, including those in a shared transaction.
-//! 3. Changes that a full cluster refuses are retried. They then write as little as they can, and
-//!    get credit for the parts of the values that they replace.
-//! 4. Changes that grow a database are refused for lack of space only after the garbage is reclaimed.
+//! 3. If a full cluster refuses a job, the job is retried in a form that writes as little as possible. The
+//!    retry counts the parts of replaced values as freed, so a short `SET` over a large collection succeeds.
+//! 4. A job that grows a database gets `OOM` only after the reclaimer has had the chance to remove garbage.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -42,11 +43,11 @@ use crate::data::{
 };
 use crate::protocol::Reply;
 
-/// A transaction that begins in time gets at least the deadline divided by this, so that a job
-/// which has waited in a queue does not end with an unknown outcome.
+/// A transaction that begins before its deadline gets at least the front's deadline divided by this. If a job
+/// has waited long in a queue, its commit could otherwise time out, and leave the outcome unknown.
 const MIN_TIME_DIVISOR: u32 = 10;
 
-/// The results of the first jobs, at least one.
+/// The results of the jobs that have run. These are the first jobs of the group, and at least one.
 pub(super) type JobResults = Vec<Result<JobOutcome, CommandFault>>;
 
 /// Whether each database grows by less than the parts of the values that the changes replace. Those
@@ -96,14 +97,18 @@ impl<H: FrontHost> FrontCore<H> {
         all
     }
 
-    /// Runs jobs in their order. They share a transaction unless one of them makes that fail. Once they have
-    /// taken long or their replies are large, the rest does not run.
+    /// Runs the first jobs in order, and returns their results. The jobs share a transaction, unless one job
+    /// makes it fail. Once the jobs have taken long or their replies are large, the remaining jobs are left
+    /// to the caller.
     pub(super) async fn run_first(&self, user: &User, jobs: &[SubmittedJob]) -> JobResults {
         self.run_or_bisect(user, jobs, true, &Refusals::default()).await
     }
 
-    /// Runs a part of a group, and bisects it if one job may have caused a failure. With `probes`, the first job
-    /// of a part that lacks space is tried alone: mostly it lacks space too, and then decides for the rest.
+    /// Runs some jobs of a group in one transaction, and bisects them if a single job may have caused a
+    /// failure.
+    ///
+    /// With `probes`, a lack of space splits off only the first job. That job usually lacks space alone too,
+    /// and its refusal then answers most other jobs without further commits (`refusals.rs`).
     async fn run_or_bisect(
         &self,
         user: &User,
@@ -131,8 +136,9 @@ impl<H: FrontHost> FrontCore<H> {
             jobs.split_at(if probes && fault.is_full() { 1 } else { jobs.len() / 2 });
         let mut all = Box::pin(self.run_or_bisect(user, first, false, refusals)).await;
         let replies = all.iter().flatten().flatten().flat_map(|(replies, _)| replies);
-        // The second half must not overtake jobs of the first that have not run. After a slow job,
-        // the finished replies leave first.
+        // The second half runs only if the whole first half has, because the jobs must keep their order. It
+        // also waits for a later call if a job was slow or the replies are large, so that the finished
+        // replies are sent first.
         let goes_on = all.len() == first.len()
             && fault != CommandFault::Slow
             && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES;
@@ -142,8 +148,9 @@ impl<H: FrontHost> FrontCore<H> {
         all
     }
 
-    /// The number of jobs that fail with their transaction. If it has only timed out and changed
-    /// nothing, the younger jobs are retried.
+    /// The number of jobs, counted from the oldest, that get the error of their transaction. If the
+    /// transaction has changed nothing and some jobs are past their deadlines, only those jobs fail. The
+    /// younger jobs are retried.
     fn count_failed(&self, jobs: &[SubmittedJob], fault: &CommandFault) -> usize {
         let has_not_run = match fault {
             CommandFault::Cluster(error) => error.is_safe_to_repeat(),
@@ -163,9 +170,10 @@ impl<H: FrontHost> FrontCore<H> {
         jobs: &[SubmittedJob],
         refusals: &Refusals,
     ) -> Result<JobResults, CommandFault> {
-        // The oldest job comes first.
+        // The oldest job comes first, and has the earliest deadline.
         let deadline = jobs[0].deadline;
-        // The client holds an attempt's reads and writes until the commit ends, so keep its meter.
+        // The cluster client holds an attempt's reads and writes until the commit ends. Keeping the attempt's
+        // meter keeps that memory charged.
         let meter = RefCell::new(None);
         let late = RefCell::new(None);
         let growth = Cell::new(0);
@@ -174,7 +182,7 @@ impl<H: FrontHost> FrontCore<H> {
         let lookups = Cell::default();
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
-            // A meter is there only if an earlier attempt has run.
+            // A meter is left only by an earlier attempt, so this attempt is a retry.
             if meter.take().is_some() && !is_cluster_full.get() {
                 self.queues.overlaps.record_conflict(self.host.now(), jobs);
             }
@@ -193,13 +201,14 @@ impl<H: FrontHost> FrontCore<H> {
                 late.replace(Some(fault.clone()));
             }
             growth.set(evicting_growth(&self.databases, &attempt.keyspace)?);
-            // A wait can cause a conflict, so only the first attempt waits.
+            // Only the first successful attempt waits for the throttle. Keys can change during the wait, so
+            // waiting in every attempt could cause one conflict after another.
             if done.is_ok() && !is_admitted.replace(true) {
                 self.pace_growth(&attempt.keyspace).await;
             }
             meter.replace(Some(attempt.keyspace.meter));
-            // Validating the reads would keep the objects that did not fit for another round trip.
-            // This error depends on none of them.
+            // The front is out of work memory. Drop the reads, because validating them would hold their
+            // memory for another round trip. This error does not depend on the values that were read.
             if matches!(done, Err(CommandFault::Exceeded(Exceeded::Front(_)))) {
                 *transaction = self.host.transaction();
             }
@@ -224,8 +233,8 @@ impl<H: FrontHost> FrontCore<H> {
         done.map_err(|fault| late.take().unwrap_or(fault))
     }
 
-    /// Tries a job that has lacked space again: with as little as it can write, and after garbage has gone.
-    /// A group is bisected instead.
+    /// Retries a job that was refused for lack of space: first with the smallest possible writes, and then
+    /// after each removal of garbage. Several jobs are not retried here, because the caller bisects them.
     async fn retry_for_space(
         &self,
         jobs: &[SubmittedJob],
@@ -250,8 +259,8 @@ impl<H: FrontHost> FrontCore<H> {
         done
     }
 
-    /// Makes an attempt write as little as it can. It also reads the keys that commands such as `SET` replace
-    /// without a read, if the user may.
+    /// Makes an attempt write as little as it can. If the user may read, the attempt also reads the keys that
+    /// commands such as `SET` replace blindly. Their old values show how much memory the commands free.
     fn prepare_for_full_cluster(
         &self,
         user: &User,
@@ -259,7 +268,7 @@ impl<H: FrontHost> FrontCore<H> {
         keyspace: &mut Keyspace,
     ) {
         keyspace.is_cluster_full = true;
-        // Moving a part beside its root would write a new object.
+        // Do not move parts to the master of their root, because a move writes a new object.
         keyspace.placement = None;
         for SubmittedJob { job, .. } in jobs {
             let steps = job.steps_in_db().filter(|step| step.command.effect == KeyEffect::Replaces);
@@ -270,7 +279,7 @@ impl<H: FrontHost> FrontCore<H> {
         }
     }
 
-    /// A write that waits for space for half of the `time` that it has left.
+    /// The retry state for a refused write. The write may wait for space during half of its remaining `time`.
     fn refused_write(&self, time: Option<Duration>) -> RefusedWrite {
         RefusedWrite::new(self.host.now() + time.unwrap_or(self.deadline) / 2)
     }
@@ -297,8 +306,10 @@ impl<H: FrontHost> FrontCore<H> {
         }
     }
 
-    /// Reads the stamps of keys, for `WATCH`. Overdue fields whose expiry the hash does not record yet are
-    /// removed first, because recording it would later count as a change.
+    /// Reads the stamps of keys, for `WATCH`.
+    ///
+    /// A hash may have expired fields whose expiry it does not record yet. Recording the expiry later would
+    /// change the hash, and fail the `EXEC`. So such fields are removed first, and the stamps are read again.
     pub async fn watch(
         &self,
         user: &User,
@@ -327,7 +338,7 @@ impl<H: FrontHost> FrontCore<H> {
         if purges.is_empty() {
             return Ok(all);
         }
-        // If this fails, the `EXEC` only answers that a key has changed.
+        // A failure is harmless: at worst, `EXEC` answers that a watched key has changed.
         Box::pin(self.run(&User::Trusted, &purges)).await;
         Ok(self.databases.with_fresh_tables(read_stamps).await?.0)
     }

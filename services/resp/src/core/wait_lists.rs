@@ -1,25 +1,28 @@
-//! Wait lists of the clients that are blocked on a key. The front keeps one wait for each list.
+//! The wait lists of the clients that are blocked on a key. For each list, the front sends one *wait* to the
+//! key's master: a read that the master answers when the key changes (`docs/design/waiting.md`).
 //!
-//! Waking all clients for one element would cost a transaction's work for each. Say that five clients
-//! block on a list, and one element is pushed:
+//! Waking all clients for one element would cost a transaction's work for each client. So a change wakes only
+//! the first client, and a woken client that leaves wakes the next two. Say that five clients block on a
+//! list, and one element is pushed:
 //!
 //! ```text
 //!  the key changes -> 1 pops, and leaves -> 2 and 3 find nothing, and park -> 4 and 5 never wake
 //! ```
 //!
 //! # Invariants
-//! 1. A client joins its lists before its first attempt. After each change of the key, the first
-//!    waiter is woken to retry (rule `finish-every-pop`).
-//! 2. A woken waiter either finds nothing, or wakes the next when it leaves (rule `finish-every-pop`).
+//! 1. A client joins its lists before its first attempt. After each change of the key, the first waiter is
+//!    woken to retry (rule `finish-every-pop`).
+//! 2. A woken waiter either finds nothing, or wakes the next waiters when it leaves. So no element stays in a
+//!    list while clients sleep (rule `finish-every-pop`).
 //!
 //! # The order among fronts
-//! Each wait carries the time at which its first client blocked. The master passes these times to
-//! the other fronts with its answer. A front pauses for 2 ms for each other front that has an older
-//! client. No result depends on that order.
+//! The client that has waited longest should get the element, whichever front it uses. So each wait carries
+//! the time at which the list's first client blocked, and the master's answer has the times of the other
+//! fronts. A front pauses for 2 ms for each other front that has an older client. This affects only fairness.
 //!
 //! # Limits
-//! - The order among fronts needs their clocks to agree, and their distances to the servers to
-//!   differ by less than the pause.
+//! - The order among fronts is fair only if their clocks agree, and their latencies to the servers differ by
+//!   less than the pause.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -38,7 +41,8 @@ use crate::limits::MAX_BLOCKED_KEYS;
 /// Fairness delay. A front waits this long for each other front whose first waiter is older. A new
 /// client waits this long for the clients that are already blocked.
 pub(super) const HEAD_START: Duration = Duration::from_millis(2);
-/// Number of waiters that a departing one wakes, so that a long list needs few transactions.
+/// Number of waiters that a woken client wakes when it leaves. The woken clients can share a transaction, and
+/// their number doubles each time. So a push of many elements needs few transactions.
 const WAKE_FANOUT: usize = 2;
 /// No key has this version, so a wait with it is answered at once.
 const UNUSED_VERSION: Version = Version(u64::MAX);
@@ -69,7 +73,8 @@ pub(super) struct WaitLists {
 pub(super) struct WaitTicket<'f, H: FrontHost> {
     front: &'f Rc<FrontCore<H>>,
     number: u64,
-    /// Each list, and whether it had woken the client before the current attempt.
+    /// Each of the client's lists, and whether that list had woken the client before the current attempt
+    /// began.
     wait_lists: Vec<(Rc<WaitList>, bool)>,
 }
 
@@ -86,6 +91,7 @@ impl WaitList {
         self.parked.borrow().first_key_value().map(|(_, (_, since))| *since)
     }
 
+    /// Whether only one waiter can get each new element. That is false for `XREAD`, where all waiters get it.
     fn is_exclusive(&self) -> bool {
         self.name.1 != BlockedFor::LaterEntries
     }
@@ -170,8 +176,8 @@ impl<H: FrontHost> Drop for WaitTicket<'_, H> {
         for (list, _) in &self.wait_lists {
             list.parked.borrow_mut().remove(&self.number);
             let was_woken = list.woken.borrow_mut().remove(&self.number).is_some();
-            // One change can bring several elements, or this client may leave without taking its
-            // own.
+            // Wake the next waiters, because elements may be left: one change can push several, and this
+            // client may leave without popping any.
             let passes_turn = was_woken && list.is_exclusive();
             planted::hook!(TURN_NOT_PASSED => let passes_turn = false);
             if passes_turn {
@@ -188,7 +194,9 @@ impl<H: FrontHost> Drop for WaitTicket<'_, H> {
 /// Wakes a list's waiters after each change of its key, until the list is empty.
 async fn watch_key<H: FrontHost>(front: Rc<FrontCore<H>>, list: Rc<WaitList>) {
     let (db_key, wants) = &list.name;
-    // The readers of a group must learn that their stream is gone, even if it went before the first wait.
+    // A blocked `XREADGROUP` must get an error if its stream is deleted, even before the first wait is sent.
+    // A wait with version 0 would sleep on an absent key, so these lists start with a version that no key
+    // has.
     let needs_key = matches!(wants, BlockedFor::GroupEntries(_));
     let unseen = if needs_key { UNUSED_VERSION } else { Version(0) };
     let mut seen = unseen;

@@ -14,7 +14,7 @@ use crate::data::DbKey;
 /// Backoff after a failed wait.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// Waits for a key to change, and returns its object. Spurious wakeups are possible.
+/// Waits for a key to change, and returns its object. It can also return although the key is unchanged.
 pub(super) async fn wait_for_change<H: FrontHost>(
     databases: &Databases<H>,
     db_key: &DbKey,

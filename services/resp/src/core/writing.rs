@@ -1,5 +1,8 @@
-//! Commits a run of plain `SET`s without a keyspace, because no write depends on a read. `GET`s among them are
-//! plain reads, whose versions the commit verifies. So all commands take effect at its instant.
+//! The fast path for several plain `SET`s: commits them together, and bypasses the transaction engine. That
+//! is possible because no write depends on a read.
+//!
+//! `GET`s among the `SET`s are sent first, as plain reads. The commit then verifies the versions that they
+//! have read. So all commands take effect at the instant of the commit.
 
 use std::cell::Cell;
 
@@ -19,7 +22,8 @@ use crate::protocol::Reply;
 pub(super) type GetOrSet = (Bytes, Option<StoredValue>);
 
 impl<H: FrontHost> FrontCore<H> {
-    /// Runs `GET`s and `SET`s, and returns their replies. With `None` they must run as jobs.
+    /// Runs `GET`s and `SET`s, and returns their replies. `None` means that nothing has changed, and the
+    /// caller must run the commands as jobs.
     pub(super) async fn run_mixed(
         &self,
         user: &User,
@@ -62,7 +66,7 @@ impl<H: FrontHost> FrontCore<H> {
         let bytes: usize = values.iter().flatten().map(|object| object.value.len()).sum();
         let mut charge = self.memory.charge();
         let has_pieces = values.iter().flatten().any(|object| object.kind() == KeyType::LongString);
-        // The reply is a second copy.
+        // Charge each value twice, because the reply copies it.
         if has_pieces || bytes > GROUP_REPLIES || charge.resize(2 * bytes).is_err() {
             return None;
         }
@@ -75,8 +79,9 @@ impl<H: FrontHost> FrontCore<H> {
         Some(commands.iter().map(reply).collect())
     }
 
-    /// Commits the writes if the `reads` still hold, and returns their common reply. With `None` nothing was
-    /// changed, and they must run as jobs, which queue on a hot key and isolate a failing command.
+    /// Commits the writes if the keys in `reads` still have their versions, and returns the reply for all
+    /// writes. `None` means that nothing has changed, and the caller must run the commands as jobs. Jobs
+    /// queue on a hot key, and a failing job does not fail the others.
     pub(super) async fn write_atomically(
         &self,
         user: &User,
@@ -94,7 +99,8 @@ impl<H: FrontHost> FrontCore<H> {
         }
         let has_run = Cell::new(false);
         let body = async |transaction: &mut H::Transaction| {
-            // A second run means a conflict. The queues handle a hot key better than retries do.
+            // This closure runs again only after a conflict. Give up then, because the queues
+            // handle a hot key better than retries do.
             if has_run.replace(true) {
                 return Err(CommandFault::Cluster(Error::Conflict));
             }
@@ -102,7 +108,7 @@ impl<H: FrontHost> FrontCore<H> {
                 let attempt = transaction.attempt().ok_or(Error::Conflict)?;
                 attempt.require_version(table.id, (*key).clone(), *version);
             }
-            // To its client, each command is a plain write.
+            // The Redis client has sent plain `SET`s, and a plain write does not wait for a disk.
             transaction.set_kind(CommitKind::Fast);
             for (key, object) in writes {
                 self.keys.outdate(table.id, key);

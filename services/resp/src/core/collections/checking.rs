@@ -1,10 +1,12 @@
-//! Finds damaged collections, and replaces each by what is readable of it.
+//! Finds damaged collections, and *salvages* them: replaces each with a new collection of its readable
+//! elements.
 //!
 //! # Invariants
-//! 1. A repair changes no part. It writes a new collection, which the key takes only if it still has the
-//!    root that was salvaged. So no acknowledged change is lost (rule `repair-only-read-root`).
-//! 2. If writers conflict with it, the repair [inverts](CollectionRoot::inverted) the root first.
-//!    That loses nothing, even if the repair crashes.
+//! 1. A repair changes no part. It writes a new collection, and switches the key to it only if the key still
+//!    has the root that was salvaged. So no acknowledged change is lost (rule `repair-only-read-root`).
+//! 2. If a client changes the collection during the repair, the repair [inverts](CollectionRoot::inverted)
+//!    the stamps in the root, and starts again. Commands then find no part, and so cannot change the
+//!    elements. The inversion is reversible, so nothing is lost even if the repair crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,11 +41,11 @@ pub enum CollectionState {
     Rebalanced(KeyType),
     /// The string is intact and fits one object, but is in pieces, which native clients cannot read.
     InPieces,
-    /// Such a string was stored as an ordinary object.
+    /// A string that was in pieces is now stored as an ordinary object.
     Joined,
     /// The root object is malformed, so the elements are unknown.
     Unreadable(KeyType),
-    /// The key is absent, but parts name it. It was removed or lost, or is being loaded.
+    /// The key is absent, but parts name it as their owner. The key was removed or lost, or is being loaded.
     Gone,
 }
 
@@ -160,7 +162,8 @@ impl<H: FrontHost> TableCollections<H> {
         }))
     }
 
-    /// Checks whether an intact string needs its pieces, and joins them if not and if requested.
+    /// Reports an intact string that is in pieces although it fits in one object. With `repairs`, joins the
+    /// pieces.
     async fn check_string(
         &self,
         key: &Bytes,
@@ -229,7 +232,8 @@ impl<H: FrontHost> TableCollections<H> {
         Ok(is_replaced)
     }
 
-    /// Sets or removes the key, if it has the root `old`. Its time to live stays.
+    /// Sets or removes the key if it still has the root `old`, and returns whether it had. The key keeps its
+    /// time to live.
     async fn swap(
         &self,
         key: &[u8],
@@ -237,7 +241,8 @@ impl<H: FrontHost> TableCollections<H> {
         new: Option<&[u8]>,
     ) -> Result<bool, Error> {
         let table = &self.table.handle;
-        // The pieces of a joined string are removed next, so it needs no memory of its own.
+        // The pieces of a joined string are removed next. So the join counts as shrinking, and a full cluster
+        // accepts it.
         let joins = old.id() != 0 && new.is_some_and(|value| KeyType::of(value) == KeyType::String);
         let old = old.value();
         let swap = async |transaction: &mut H::Transaction| {
@@ -260,7 +265,8 @@ impl<H: FrontHost> TableCollections<H> {
         self.host.transact(None, swap).await
     }
 
-    /// Repairs a collection under concurrent writes. Returns `None` if its key no longer holds it.
+    /// Repairs a collection that clients keep changing, by first inverting its root (invariant 2). Returns
+    /// `None` if the key no longer holds this collection.
     async fn repair_inverted(
         &self,
         key: &Bytes,
@@ -286,7 +292,7 @@ impl<H: FrontHost> TableCollections<H> {
             Ok(self.replace(key, &root, contents).await?.then_some(damage))
         };
         let repaired = repair.await;
-        // An inverted root would keep clients even from the intact elements.
+        // After a failure, undo the inversion. Otherwise clients could not even read the intact elements.
         if repaired.is_err() {
             let upright = root.clone().inverted().value();
             self.swap(key, &root, Some(&upright)).await?;
@@ -310,17 +316,19 @@ impl<H: FrontHost> TableCollections<H> {
         Ok(())
     }
 
-    /// Lets the collectors find parts that have neither a key nor a part 0. The entry has no mark, because
-    /// a load may still bring both.
+    /// Makes parts that have neither a key nor a part 0 visible to the collectors, by writing a part 0 and a
+    /// registry entry. The entry has no mark, because a load may still write the key.
     async fn hand_to_collector(&self, id: u64, highest: u32) -> Result<(), Error> {
-        // A front may have removed them since the scan. It removes part 0 last, so all others are gone too.
+        // A front may have removed these parts since the scan. It removes part 0 last, and part 0 is missing,
+        // so in that case all the parts are gone.
         if self.table.read(&part_key(id, highest)).await?.is_none() {
             return Ok(());
         }
         let Some(entry) = self.entry(id).await? else {
             return Ok(());
         };
-        // Part 0 names itself as the owner, which is a key that holds no collection.
+        // The real key is unknown, so part 0 names itself as the owner. That key never holds a collection, so
+        // the parts count as unused.
         let registration = Registration { id, bound: highest, key: part_key(id, 0) };
         let first = (registration.key.clone(), registration.value().into());
         self.keep_parts(&[first]).await?;

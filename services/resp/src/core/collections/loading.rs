@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. One write switches a key from its old value to the complete collection.
-//! 2. No exported part overwrites an existing part under its old id, because a key may use that.
+//! 2. An exported part never overwrites a part in the table, because a key may still use that part.
 
 use bytes::Bytes;
 use ramkeep_client::{Error, Object, Operation, Reject};
@@ -19,13 +19,14 @@ pub struct AssembledCollection {
     contents: CollectionContents,
     /// The damage, if the exported collection is incomplete. A load then stores what is readable.
     pub damage: Option<CollectionDamage>,
-    /// Its root, if some of its parts were not in the export but in the table.
+    /// The exported root, if some of its parts were taken from the table because the export lacks them. The
+    /// load then removes those parts, unless a key uses them.
     borrowed: Option<CollectionRoot>,
 }
 
 impl<H: FrontHost> TableCollections<H> {
-    /// Puts a root together with its parts. It looks in the table for those that the export lacks, because
-    /// an export may be loaded in pieces.
+    /// Puts a root together with its parts. Parts that the export lacks are looked up in the table, because
+    /// an export may be split over several loads.
     pub async fn assemble(
         &self,
         key: Bytes,
@@ -76,10 +77,8 @@ impl<H: FrontHost> TableCollections<H> {
         Ok(true)
     }
 
-    /// Whether the collection's key has the same elements. `found` is its object.
-    ///
-    /// # Errors
-    /// If the read transaction fails.
+    /// Whether the collection's key in the table already holds the same elements. `found` is the key's
+    /// object.
     pub async fn holds(
         &self,
         collection: &AssembledCollection,
@@ -103,7 +102,8 @@ impl<H: FrontHost> TableCollections<H> {
         Ok(contents.as_ref() == Some(&collection.contents))
     }
 
-    /// Stores parts whose root the export lacks, unless the table has them. A later load may bring it.
+    /// Stores parts whose root the export lacks, because a later load may bring the root. Parts that the
+    /// table already has stay as they are.
     ///
     /// # Errors
     /// The first error of any write.

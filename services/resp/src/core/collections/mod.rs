@@ -1,10 +1,13 @@
 //! Operations on entire collections while fronts run, for `export`, `load` and `resp check`.
 //!
+//! `reading.rs` reads a collection as it was at one instant, and `storing.rs` writes a whole collection.
+//! `loading.rs` builds collections from an export, and `checking.rs` finds and repairs damage.
+//!
 //! # Limits
 //! - A check holds a whole collection in memory.
-//! - A collection can be damaged if a server's clock jumps ahead by nine minutes during its load.
-//!   It can also be damaged if the load stalls that long just before it writes the key, and then
-//!   fails.
+//! - A load protects its parts from the collector with a lease of ten minutes. So the collection can be
+//!   damaged if a server's clock jumps ahead by nine minutes during the load. It can also be damaged if the
+//!   load stalls for that long just before it writes the key. The load then reports an error.
 
 mod checking;
 mod loading;
@@ -25,7 +28,7 @@ use super::{FrontHost, HostTable};
 use crate::data::{REGISTRY, Registration, part_key};
 use crate::limits::DATABASES;
 
-/// The collections of one table. That need not be a database: a load may fill any table.
+/// The collections of one table. The table need not be a Redis database, because a load may fill any table.
 #[derive(Debug)]
 pub struct TableCollections<H: FrontHost> {
     host: Rc<H>,
@@ -58,8 +61,8 @@ impl<H: FrontHost> TableCollections<H> {
         })
     }
 
-    /// The registry entry of a collection. Returns `None` if the table is not a database, or the
-    /// caller may not access the registry. A sweep then registers the collection.
+    /// The registry entry of a collection. Returns `None` if the table is not a database, or the caller may
+    /// not access the registry. Without that right, a front's sweeper registers the collection later.
     async fn entry(&self, id: u64) -> Result<Option<RegistryEntry<H>>, Error> {
         let Some(db) = self.db else {
             return Ok(None);

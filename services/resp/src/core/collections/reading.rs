@@ -1,13 +1,18 @@
 //! Reads a large collection as it was at one instant, while fronts change it.
 //!
-//! The first pass reads the whole tree. Each further pass takes the newest root, and reads only the
-//! changed nodes. When the passes stop getting shorter, they run as attempts of a transaction,
-//! whose reservation briefly holds back the writers.
+//! The first pass reads the whole tree. A part that has changed meanwhile lacks the stamp that its parent
+//! names. So each further pass takes the newest root, and reads only the changed nodes. For example, the
+//! passes may read 10,000 nodes, then 300, then 10, and the last pass finds that all stamps match.
+//!
+//! If a pass reads at least half as many nodes as the pass before, the writers are too fast. The passes then
+//! run as attempts of a transaction. After a conflict, the transaction reserves the key, which briefly holds
+//! back the writers.
 //!
 //! # Invariants
-//! 1. A collection is whole if the stamps say so, whether or not its root has changed since
-//!    (rule `match-collection-stamps`).
-//! 2. It is damaged only if a part did not fit between two reads that found its root unchanged.
+//! 1. If all stamps match, the parts are the whole collection as it was when the root was read. It does not
+//!    matter whether the root has changed since (rule `match-collection-stamps`).
+//! 2. A missing part or a wrong stamp counts as damage only if the root was the same before and after that
+//!    part was read.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -25,7 +30,8 @@ const READ_BATCH: usize = 256;
 /// The result of exporting one key.
 #[derive(Debug)]
 pub enum ExportedKey {
-    /// The parts of its collection, and then its own object. Nothing if the key has gone meanwhile.
+    /// The parts of the key's collection, followed by the key's own object. Empty if the key was removed
+    /// meanwhile.
     Objects(Vec<(Bytes, Object)>),
     Damaged,
 }
@@ -42,7 +48,7 @@ pub(super) enum CheckScope {
 /// The state of a key at one instant.
 #[derive(Clone, Debug)]
 pub(super) enum KeyState {
-    /// No large collection.
+    /// The key is absent, or its value has no parts.
     Other(Option<Object>),
     Whole(Object, CollectionRoot),
     Damaged(CollectionRoot),
@@ -131,7 +137,8 @@ impl<H: FrontHost> TableCollections<H> {
     ) -> Result<KeyState, Error> {
         let settled = RefCell::new(None::<KeyState>);
         let body = async |transaction: &mut H::Transaction| {
-            // Read even if the state is settled: validating this read ends the reservation.
+            // Read the key even if an earlier attempt has found the state. The validation of this read is
+            // what releases the transaction's reservation of the key.
             let object = transaction.read(&self.table.handle, key).await?;
             if let Some(state) = settled.borrow().clone() {
                 return Ok(state);
@@ -147,7 +154,8 @@ impl<H: FrontHost> TableCollections<H> {
         checked.or_else(|error| settled.take().ok_or(error))
     }
 
-    /// Reads the missing nodes of one root. A concurrent change also looks like damage.
+    /// One pass: reads the nodes of this root that `reading` lacks. The result `Damaged` is not final,
+    /// because a concurrent change also looks like damage.
     async fn pass(
         &self,
         key: &Bytes,
@@ -171,7 +179,8 @@ impl<H: FrontHost> TableCollections<H> {
         root: &CollectionRoot,
         reading: &CollectionReading,
     ) -> Result<bool, Error> {
-        // The key holds another collection, whose parts have the same numbers.
+        // If the key now holds another collection, drop the parts read so far. The new collection uses the
+        // same part numbers for other nodes.
         if reading.id.replace(root.id()) != root.id() {
             reading.parts.take();
         }

@@ -1,15 +1,17 @@
-//! Writes a whole collection beside running fronts: first its parts under a new id, then its key.
+//! Writes a whole collection while fronts run: first its parts under a new id, then its key.
 //!
-//! The parts have a *lease* meanwhile. It is an entry of the registry without a mark, of whose
-//! [`GRACE`] only [`LEASE`] is left. So the collectors leave the parts alone while they are written, and
-//! remove them soon if the writer dies.
+//! Until the key is written, the parts look like garbage. So the writer holds a *lease* on them. The lease is
+//! an unmarked registry entry, with a time to live that makes the collector's [`GRACE`] end after [`LEASE`].
+//! Collectors leave the parts alone while the writer renews the lease, and remove them soon if the writer
+//! dies.
 //!
 //! # Invariants
-//! 1. The key gets the collection only while the lease has held without a break (rule `load-under-new-id`).
-//! 2. Parts are written in commits of several keys, which no power failure takes back. So no root
-//!    outlives its parts.
-//! 3. The first commit has part 0, by which a collector finds the others. No part is written twice,
-//!    because a table with overwritten objects may refuse the versions that a load keeps.
+//! 1. The key is written only if the lease has held without a break (rule `load-under-new-id`).
+//! 2. Each commit of parts has several keys, so it waits for the disks. A power failure therefore cannot
+//!    leave a root without its parts.
+//! 3. The first commit includes part 0, from which a collector finds the other parts.
+//! 4. No part is written twice. A load may keep the versions of its export, and a table in which objects were
+//!    overwritten may refuse those versions.
 
 use std::time::Duration;
 
@@ -45,7 +47,8 @@ fn persistent(value: &[u8]) -> NewObject<'_> {
     NewObject { value: NewValue::Bytes(value), ttl: None }
 }
 
-/// The number of parts for the next commit. It neither takes nor leaves a single part.
+/// The number of parts for the next commit. The commit of a single key waits for no disk, so neither this
+/// commit nor the last one may have only one part.
 fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
     let mut bytes = 0;
     let fits = |(_, value): &&(Bytes, Bytes)| {
@@ -67,8 +70,9 @@ fn is_refusal(error: &Error) -> bool {
 }
 
 impl<H: FrontHost> TableCollections<H> {
-    /// Writes the parts, and calls `publish` with the root value. Both return whether the key was
-    /// written. If it was not, the parts are removed. A string that fits one object gets no parts.
+    /// Writes the parts, and then calls `publish` to write the root under the key. `publish` returns whether
+    /// it has written the key, and so does this function. If the key was not written, the parts are removed.
+    /// A string that fits in one object gets no parts.
     pub(super) async fn store(
         &self,
         key: &Bytes,
@@ -96,7 +100,8 @@ impl<H: FrontHost> TableCollections<H> {
         let published = publish(&built.root.value()).await;
         match &published {
             Ok(true) => self.confirm(&staged).await?,
-            // The outcome is unknown. If the key was not written, the lease expires.
+            // The key may have been written, so the parts must stay. If it was not, a collector removes them
+            // after the lease.
             Err(error) if !is_refusal(error) => {}
             _ => self.discard(&staged).await,
         }
@@ -108,7 +113,7 @@ impl<H: FrontHost> TableCollections<H> {
         drawn.map_err(|why| Error::Config(format!("no random numbers: {why}")))
     }
 
-    /// Writes the parts under their lease, of which at least half is left on return.
+    /// Writes the parts, and renews their lease meanwhile. On success, at least half of the lease is left.
     async fn write_parts(
         &self,
         staged: &mut StagedTree<H>,
@@ -190,12 +195,14 @@ impl<H: FrontHost> TableCollections<H> {
         }
     }
 
-    /// Removes the parts of a collection that `key` has had, unless a key uses them. The table may have no
-    /// collector, and the next collection may need the memory.
+    /// Removes the parts of the collection `old`, which `key` held earlier, unless a key still uses them.
+    /// This is not left to a collector, because the table may have none, and the next collection may need the
+    /// memory.
     pub(super) async fn release(&self, key: &Bytes, old: &CollectionRoot) {
         let own = old.registration(key);
         let removal = async {
-            // Part 0 of a damaged collection may be missing, or have too low a bound.
+            // The removal finds the parts through part 0. In a damaged collection, part 0 may be missing, or
+            // its bound on the part numbers may be too low. So rewrite it first.
             let reject = match self.registration(own.id).await? {
                 None => Some(Reject::exists()),
                 Some(found) if found.key == key && found.bound < own.bound => Some(Reject::never()),

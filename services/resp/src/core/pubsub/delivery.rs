@@ -1,8 +1,10 @@
-//! The task that follows the log of messages while a front has subscribers, and keeps the directory.
+//! The task that follows the log of messages while a front has subscribers. It also writes the front's
+//! subscriber counts into the directory.
 //!
 //! # Invariants
-//! 1. A subscription changes only right after a read of the log's end that began after its request. So it
-//!    takes effect at one instant (rule `every-message-or-disconnect`).
+//! 1. Before a subscription changes, the task reads the log's end, and delivers all messages up to there.
+//!    That read begins after the client's request. So the change takes effect at one position in the log,
+//!    between the request and its confirmation (rule `every-message-or-disconnect`).
 
 use std::mem::take;
 use std::pin::pin;
@@ -33,7 +35,7 @@ struct LogFollower<'f, H: FrontHost> {
     id: u64,
     /// How far messages were delivered. `None` until the log's end is known.
     delivered: Option<LogEnd>,
-    /// The version of the head with that end.
+    /// The version of the log's head object from which `delivered` was read.
     seen: Version,
 }
 
@@ -60,8 +62,8 @@ pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
         if channels.topics.borrow().is_empty() {
             continue;
         }
-        // A wait that is still current is kept, because an abandoned one holds its slot until the
-        // master answers.
+        // Keep the pending wait unless the head's version has changed. A dropped wait would occupy its slot
+        // until the master answers it.
         waiting.take_if(|(seen, _)| *seen != follower.seen);
         let (_, answer) = waiting.get_or_insert_with(|| wait(follower.seen));
         let timer = pin!(host.sleep(renews.since(host.now())));
@@ -81,7 +83,8 @@ impl<H: FrontHost> LogFollower<'_, H> {
         self.front.databases.open(&User::Trusted, CHANNELS, Rights::READ).await
     }
 
-    /// Changes subscriptions, and writes the directory before it answers them.
+    /// Applies changes of subscriptions. The directory is written before the clients are answered, so a later
+    /// `PUBLISH` counts the new subscribers.
     async fn apply(&mut self, changes: Vec<SubscriptionChange>) {
         let mut read = Ok(());
         let must_catch_up = !changes.is_empty();

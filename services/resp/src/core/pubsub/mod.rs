@@ -1,8 +1,16 @@
-//! Subscribers, and the messages that wait for them (`docs/design/waiting.md`).
+//! The subscribers of a front (`docs/design/waiting.md`).
+//!
+//! `PUBLISH` appends its message to a log in the table `resp-channels`. While a front has subscribers, its
+//! task in `delivery.rs` follows that log. `topics.rs` finds the subscribers of each message, and `unread.rs`
+//! queues the message until the connection sends it.
+//!
+//! A *topic* is a channel, a pattern or a sharded channel. A *push* is a message, or the confirmation of a
+//! change of subscriptions. The *directory* in the same table has each front's number of subscribers for each
+//! topic, from which `PUBLISH` and `PUBSUB` compute their counts.
 //!
 //! # Invariants
-//! 1. A subscriber gets the messages of the log in their order, from its confirmation on. It never skips
-//!    one: it is closed instead (rule `every-message-or-disconnect`).
+//! 1. From the confirmation of its subscription on, a subscriber gets the messages in the order of the log.
+//!    If it would miss a message, its connection is closed instead (rule `every-message-or-disconnect`).
 
 mod delivery;
 mod topics;
@@ -70,7 +78,8 @@ fn memory_of(name: &Bytes) -> usize {
 }
 
 impl Subscriber {
-    /// Queues a push, or closes the subscriber. `None` means that there was no memory for it.
+    /// Queues a push, or closes the subscriber if the push does not fit. `None` stands for a push for which
+    /// the front had no memory.
     fn push(&self, push: Option<&Rc<SharedPush>>) {
         if !self.is_closed.get() {
             match self.unread.borrow_mut().add(&self.memory, push) {
@@ -129,10 +138,10 @@ impl<H: FrontHost> Subscriptions<H> {
         self.subscriber.unread.borrow_mut().write_rest(out, usize::MAX);
     }
 
-    /// Subscribes. The confirmations come among the unread messages.
+    /// Subscribes to these topics. The confirmations are queued in order with the messages.
     ///
     /// # Errors
-    /// If a right is missing, a limit is met, or the log cannot be read. Nothing has changed then.
+    /// If a right is missing, a limit is exceeded, or the log cannot be read. Nothing has changed then.
     pub async fn add(&self, kind: TopicKind, names: &[Bytes]) -> Result<(), CommandFault> {
         let count = self.counts().iter().sum::<usize>() + names.len();
         if count > MAX_SUBSCRIPTIONS || names.iter().any(|name| name.len() > MAX_MEMBER) {

@@ -115,7 +115,8 @@ impl SubscribedTopics {
         self.dirty.insert(bucket);
     }
 
-    /// Gives a message to its subscribers, and closes those that have lost the right to it.
+    /// Queues a message for its subscribers. A subscriber whose user may no longer read the channels is
+    /// closed instead.
     pub(super) fn deliver(
         &self,
         message: &PublishedMessage,

@@ -1,8 +1,8 @@
 //! The output queue of a subscriber.
 //!
 //! # Invariants
-//! 1. All subscribers of a topic share one copy of a message, and a long one is written in pieces. So the
-//!    memory of a broadcast does not grow with its length times their number.
+//! 1. All subscribers of a topic share one copy of a message, and a long message is written to each socket in
+//!    pieces. So a message of 16 MiB for 1,000 subscribers takes about 16 MiB of memory, and not 16 GiB.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -49,7 +49,7 @@ pub(super) struct UnreadPushes {
     queue: VecDeque<Rc<SharedPush>>,
     of_queue: Charge,
     message_bytes: usize,
-    /// The rest of a payload, with the push that is charged for it.
+    /// The unwritten rest of a long payload. Its push is kept too, so that the memory stays charged.
     begun: Option<(Bytes, Rc<SharedPush>)>,
 }
 
@@ -64,7 +64,8 @@ impl UnreadPushes {
         memory: &WorkMemory,
         push: Option<&Rc<SharedPush>>,
     ) -> Result<(), &'static str> {
-        // A small charge is never refused, so the sum of many short messages is checked too.
+        // The charge for a short message is never refused. So while memory is short, also check the sum of
+        // the unread messages.
         let fits = self.of_queue.resize(self.queue_bytes()).is_ok()
             && (!memory.is_short() || memory.charge().resize(self.message_bytes).is_ok());
         let why = match push.filter(|_| fits) {
