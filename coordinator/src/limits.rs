@@ -1,4 +1,4 @@
-//! The coordinator's limits, timeouts and intervals.
+//! The coordinator's limits, timeouts and intervals. The planner's are in `core/moves/thresholds.rs`.
 
 use std::time::Duration;
 
@@ -154,7 +154,8 @@ pub const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
 pub const EMPTY_DECISION_BYTES: usize = 64;
 /// How long all data must have had its copies before a drained and stopped server is forgotten.
 pub const RETIREMENT_DELAY: Duration = Duration::from_secs(5);
-/// How long balancing avoids an address, from its second failure on.
+/// How long balancing moves no tablets to an address whose servers keep failing. It applies from the second
+/// failure on, and doubles with each further failure.
 pub const ADDRESS_BACKOFF: Backoff =
     Backoff { min: Duration::from_secs(30), max: Duration::from_secs(16 * 60) };
 /// The time without a new failure after which the failures of an address are forgotten.
@@ -170,13 +171,14 @@ pub const ORDER_BACKOFF: Backoff =
     Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 /// Minimum interval between two server lists that are sent to one server.
 pub const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(10);
-/// The interval between progress polls of a move's target.
+/// The interval between progress polls of a move's target. It is short, because at the end of a move the
+/// ranges stay frozen until the next poll.
 pub const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Heartbeats between two counts of a master's copies, while nothing suggests a change.
 pub const COPIES_HEARTBEATS: u32 = 20;
-/// Maximum number of open moves.
+/// Maximum number of moves that are open at once, and so of moves in one round of the planner.
 pub const MAX_OPEN_MOVES: usize = 8;
-/// Closed moves that are remembered, for operators.
+/// Number of closed moves that the state remembers, so that operators can see how they ended.
 pub const CLOSED_MOVES_KEPT: usize = 16;
 /// Maximum number of characters that are kept of a master's reason for an abort.
 pub const MAX_MOVE_REASON: usize = 256;

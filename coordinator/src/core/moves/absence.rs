@@ -1,5 +1,6 @@
-//! Delays balancing while the cluster is degraded. It needs another server anyway, and data that the
-//! survivors exchanged meanwhile would have to move a second time.
+//! Delays balancing while the cluster is degraded, which means that too few servers are left for all copies.
+//! Such a cluster needs another server anyway. If the remaining masters evened out their data meanwhile, that data
+//! would move a second time when the server arrives.
 
 use ramkeep_wire::Micros;
 use ramkeep_wire::moves::Balancing;
@@ -27,9 +28,11 @@ impl ServerAbsence {
         self.0 = Some(Micros(0));
     }
 
-    /// Whether no move should even out these masters. A drain goes on.
+    /// Whether the moves that even out the masters must wait. They do not wait if a master is being drained
+    /// or is short of memory, or if an operator has run `balance now`.
     pub(super) fn delays_balancing(&self, view: &LeaderView<'_>, fills: &Fills) -> bool {
-        // `MasterFill::drains` is also set for a master that is only too small, which is no reason to hurry.
+        // Do not use `MasterFill::drains` here. It is also set for a master that is only too small, and such
+        // a master is no reason to end the delay.
         let draining = view.state.moves().draining();
         let can_wait = |master: &MasterFill| {
             !draining.contains(&master.server)

@@ -1,5 +1,8 @@
-//! Expects drained masters back for a while. The cluster forgets such a server seconds after its stop, but a
-//! drain is also the careful way to restart one. No table must spread for good meanwhile.
+//! Counts drained masters as absent for a while after they have stopped.
+//!
+//! The cluster forgets a drained server seconds after it stops. But a drain is also the careful way to restart a
+//! server, so the server may well come back. Without its memory the cluster would look smaller, and a kept table
+//! could spread, which is never undone.
 
 use ramkeep_wire::Micros;
 
@@ -7,14 +10,15 @@ use super::thresholds::DRAINED_MASTER_TTL;
 
 #[derive(Debug, Default)]
 pub(super) struct DepartedMasters {
-    /// The most masters that the cluster has had lately, and until when that counts.
+    /// The highest number of masters that the cluster has had lately, and when that number expires.
     most: (usize, Micros),
-    /// A capacity for each that is missing from those.
+    /// One entry for each master that is missing from that number. Each is the mean capacity of the known
+    /// masters.
     capacities: Vec<u64>,
 }
 
 impl DepartedMasters {
-    /// Takes the capacities of the masters that the cluster knows.
+    /// Updates the missing masters, given the capacities of all masters that the cluster still lists.
     pub(super) fn observe(&mut self, now: Micros, known: &[u64]) {
         if known.len() >= self.most.0 || now >= self.most.1 {
             self.most = (known.len(), now + DRAINED_MASTER_TTL);

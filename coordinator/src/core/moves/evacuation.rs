@@ -1,6 +1,8 @@
-//! Empties draining masters, and relieves a standby that has taken over more than fits in its memory.
-//! These moves come before balancing, also run while that is off, and need no sizes of tables: the leader
-//! names an amount, and the source *offers* ranges.
+//! Plans *evacuations*: the moves that empty a draining master, or relieve an *overfull* standby, which has taken
+//! over more of a crashed master's data than fits in its memory.
+//!
+//! Evacuations come before balancing, and also run while balancing is off. They need no sizes of tables: the
+//! leader names an amount of bytes, and the source *offers* ranges of about that size.
 
 use std::cmp::Reverse;
 
@@ -21,15 +23,16 @@ pub(super) struct WantedMove {
     pub(super) bytes: u64,
 }
 
-/// The next moves of this kind, of which no two share a master.
+/// The next evacuations. No two of them share a master.
 ///
 /// # Errors
-/// Why no master can take anything.
+/// The reason, for operators, why no master can take the data.
 pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<WantedMove>, String> {
     match view.standbys.overfull() {
         Some(from) => Ok(vec![relief(from, fills, view.standbys)?]),
         None => {
-            // A master that is too small is emptied only for the sake of balance, and if that is sure to succeed.
+            // `MasterFill::drains` is also set for a master that is only too small. Empty such a master only
+            // while balancing is on, and only if all its data fits one target's move budget.
             let moves = view.state.moves();
             let move_budget = fills.staying().map(MasterFill::move_budget).max().unwrap_or(0);
             let must_leave = |master: &MasterFill| {
@@ -41,8 +44,8 @@ pub(super) fn next_moves(view: &LeaderView<'_>, fills: &Fills) -> Result<Vec<Wan
     }
 }
 
-/// Each draining master fills another one up to its *share*: the same part of its memory for all that stay.
-/// That leaves the most room for a recovery.
+/// Pairs each draining master with a target, and fills the target up to its share of all data. With these
+/// shares, all remaining masters are equally full in percent, which leaves the most room for a recovery.
 fn drains(
     fills: &Fills,
     must_leave: impl Fn(&MasterFill) -> bool,
@@ -67,7 +70,8 @@ fn drains(
             source.server
         ));
     }
-    // A further source waits for a target that needs its data.
+    // The first source always gets a target. A further source joins the round only if its target is well
+    // below its share, and otherwise waits for the next round.
     let needs_data = |target| deficit(target) > 2 * surplus(target);
     let pairs = sources.zip(targets).take(MAX_OPEN_MOVES).enumerate();
     let due = pairs.take_while(|(at, (_, target))| *at == 0 || needs_data(*target));
@@ -79,8 +83,8 @@ fn drains(
     Ok(due.map(wanted).collect())
 }
 
-/// The next move from the standby `from`. Data that lacks a copy comes before sorted indexes, so those are evicted
-/// if no master has room beside them.
+/// The next move from the overfull standby `from`. If no master has room beside its sorted indexes, a target
+/// must evict them: the standby's adopted data lacks a copy, which is more urgent.
 fn relief(from: ServerId, fills: &Fills, standbys: &Standbys) -> Result<WantedMove, String> {
     let beside_indexes = relief_within(from, fills, standbys, |fill| fill.free);
     let wanted = beside_indexes
@@ -93,7 +97,8 @@ fn relief(from: ServerId, fills: &Fills, standbys: &Standbys) -> Result<WantedMo
     })
 }
 
-/// A move to the master with the most `room`, which leaves that one as much as all masters will have on average.
+/// A move to the master with the most `room`. Its size leaves the target with the mean room that all masters
+/// will have once every overfull standby is relieved.
 fn relief_within(
     from: ServerId,
     fills: &Fills,
@@ -111,7 +116,8 @@ fn relief_within(
     let target = targets.max_by_key(|fill| (!fill.has_failed, room(fill)))?;
     let max_bytes = room(target) - 3 * min_bytes(target);
     let bytes = room(target).saturating_sub(mean).clamp(min_bytes(target), max_bytes);
-    // The offer is an estimate, and the target must not refuse it.
+    // Ask for an eighth less, because the size of an offer is an estimate, and the target must not refuse the
+    // move.
     Some(WantedMove { from, to: target.server, bytes: bytes - bytes / 8 })
 }
 

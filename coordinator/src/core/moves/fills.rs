@@ -1,4 +1,17 @@
-//! The masters as the planner sees them: how large and how full they are, and which are away.
+//! The masters as the planner sees them: how large and how full each is, and which are absent.
+//!
+//! Say that a master has 1,024 MiB of `--memory`, segments of 8 MiB, and 400 MiB of objects. In round figures:
+//!
+//! ```text
+//!  memory        1,024
+//!  capacity        976   memory, less 6 segments that the log itself needs
+//!  fillable        840   capacity, less a segment for the hash index and the eighth of memory that moves leave free
+//!  taken           400   as the master reports it
+//!  free            540   as the master reports it; a little less than capacity − taken, as the log keeps a reserve
+//!  move budget     203   half of what is free beyond a reserve of (taken + free) / 7
+//! ```
+//!
+//! `capacity` and `fillable` do not depend on the master's data, so a move changes no master's share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,33 +29,36 @@ use crate::state::{Server, State};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MasterFill {
     pub(super) server: ServerId,
+    /// Its `--memory`.
     pub(super) memory: u64,
-    /// The bytes for objects and indexes. They follow from its memory alone, so no move changes them.
+    /// The bytes for objects and indexes.
     pub(super) capacity: u64,
-    /// The part of that capacity which moves may fill. A master's share of a table follows from it.
+    /// The bytes of `capacity` that moves may fill. The master's share of a spread table is in proportion to
+    /// them.
     pub(super) fillable: u64,
-    /// What its objects take, and what is left, by its account.
+    /// The bytes that its objects and their indexes take.
     pub(super) taken: u64,
+    /// The bytes that are left for more data.
     pub(super) free: u64,
-    /// The room if its sorted indexes are evicted.
+    /// The bytes that would be free if the master evicted its sorted indexes.
     pub(super) free_without_indexes: u64,
     /// Whether it should have no tablets, because it drains or [is too small](Fills::retire_small).
     pub(super) drains: bool,
     pub(super) has_tablets: bool,
-    /// Whether the master was the target of the last move and that failed, or cannot reach a
-    /// draining server. Other targets are then preferred.
+    /// Whether the last move failed with this master as its target, or this master cannot reach a draining
+    /// server. The planner then prefers other targets.
     pub(super) has_failed: bool,
 }
 
 impl MasterFill {
-    /// The bytes that one move may add. A range's size is an estimate, and clients write meanwhile. So a move
-    /// gets only half of the room that balancing may use.
+    /// The bytes that one move may add to this master: half of what is free beyond the target's reserve. The
+    /// other half allows for errors in a range's estimated size, and for clients that write during the move.
     pub(super) fn move_budget(&self) -> u64 {
         let reserve = self.taken.saturating_add(self.free) / TARGET_RESERVE_DIVISOR;
         self.free.saturating_sub(reserve.max(self.memory / TARGET_REFUSAL_DIVISOR)) / 2
     }
 
-    /// Whether it would soon refuse the moves that spread a table.
+    /// Whether the master is so full that it may soon have no budget for the moves that spread a table.
     pub(super) fn is_tight(&self) -> bool {
         self.free < self.taken.saturating_add(self.free) / TIGHT_MEMORY_DIVISOR
     }
@@ -51,17 +67,20 @@ impl MasterFill {
 /// The masters of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fills {
-    /// Those that may give or get data, by id.
+    /// The masters that can be sources or targets, sorted by id.
     pub(super) masters: Vec<MasterFill>,
-    /// The capacities of those that are expected back.
+    /// The capacities of the masters that cannot be used at present, but are expected back. They count as the
+    /// cluster's memory, so that no table spreads only because a master is away.
     pub(super) absent: Vec<u64>,
-    /// One of these that runs, but keeps failing.
+    /// One of the masters that run, but count as absent because they keep failing. Operators are told its id.
     pub(super) avoided: Option<ServerId>,
 }
 
 impl Fills {
+    /// The masters with which moves can be planned.
+    ///
     /// # Errors
-    /// Why no move can be planned.
+    /// The reason, for operators, why no move can be planned at present.
     pub(super) fn of(view: &LeaderView<'_>) -> Result<Self, String> {
         let state = view.state;
         if state.tables().lost().next().is_some() {
@@ -81,7 +100,7 @@ impl Fills {
         Ok(fills)
     }
 
-    /// The masters that have reported, whether or not anything may move.
+    /// All masters that have reported, even if no move can be planned at present.
     pub(super) fn reported(view: &LeaderView<'_>) -> Self {
         let state = view.state;
         let owners = state.tables().owners();
@@ -111,8 +130,9 @@ impl Fills {
         fills
     }
 
-    /// Treats the masters that are too small for any move like draining ones, if the others are far larger. They
-    /// cannot get a share of a table, and a table that began there would soon fill them.
+    /// Marks the masters that are too small for any move as draining, if the other masters are far larger.
+    /// Such a master cannot receive its share of a table, and a table that was created there would soon fill
+    /// it.
     pub(super) fn retire_small(&mut self, segment_size: u32) {
         let is_small = |master: &MasterFill| master.fillable < segment_size.into();
         let (small, large): (Vec<&MasterFill>, Vec<_>) =
@@ -123,13 +143,16 @@ impl Fills {
             if of_small <= of_large / NEGLIGIBLE_MASTERS_DIVISOR {
                 master.drains |= is_small(master);
             } else {
-                // The cluster needs their memory, so they keep their shares.
+                // The cluster needs the small masters' memory. So all shares follow the capacities, which
+                // gives the small masters a share too.
                 master.fillable = master.capacity;
             }
         }
     }
 
-    /// Counts the masters that keep failing as absent, unless they are full or a drain needs their room.
+    /// Counts the masters that keep failing as absent, so that they get no data. There are two exceptions: a
+    /// master that drains or has no move budget must remain a possible source, and a drain may need a failing
+    /// master as its target.
     fn leave_out(&mut self, keeps_failing: impl Fn(ServerId) -> bool) {
         let (failing, healthy): (Vec<MasterFill>, Vec<_>) = (self.masters.iter())
             .partition(|it| !it.drains && it.move_budget() > 0 && keeps_failing(it.server));
@@ -150,7 +173,7 @@ impl Fills {
         self.masters.iter().filter(|master| !master.drains)
     }
 
-    /// Whether the memory would be tight also with the absent masters.
+    /// Whether the cluster's memory would be tight even if the absent masters came back empty.
     pub(super) fn is_whole_cluster_tight(&self) -> bool {
         let absent: u128 = self.absent.iter().copied().map(u128::from).sum();
         let free = absent + self.masters.iter().map(|it| u128::from(it.free)).sum::<u128>();
@@ -159,8 +182,8 @@ impl Fills {
     }
 }
 
-/// The masters that get parts of spread tables, by id, each with the weight of its part. `None` while no move can be
-/// planned.
+/// The masters that get parts of spread tables, sorted by id, each with its fillable bytes. Their shares are
+/// in proportion to these. `None` while no move can be planned.
 pub(in crate::core) fn master_shares(view: &LeaderView<'_>) -> Option<Vec<(ServerId, u64)>> {
     Fills::of(view).ok()?;
     Some(Fills::reported(view).staying().map(|master| (master.server, master.fillable)).collect())
@@ -171,8 +194,9 @@ fn capacity(state: &State, server: &Server) -> u64 {
     server.memory.saturating_sub(overhead).max(1)
 }
 
-/// The part of a master's `capacity` that moves may fill. The hash index costs the log a whole segment, and a
-/// target keeps a margin. With segments of 2 MiB, that leaves 98 of 128 MiB, and nothing of 16 MiB.
+/// The bytes of a master's `capacity` that moves may fill. The hash index takes at least one segment from the
+/// log, and a target refuses to fill the last eighth of its memory. With segments of 2 MiB, 98 MiB of a
+/// master with 128 MiB are fillable, and nothing of a master with 16 MiB.
 pub(super) fn fillable(memory: u64, capacity: u64, segment_size: u32) -> u64 {
     capacity.saturating_sub(u64::from(segment_size) + memory / TARGET_REFUSAL_DIVISOR).max(1)
 }
@@ -183,7 +207,9 @@ pub(super) fn all_capacities(state: &State) -> Vec<u64> {
     ready.map(|(_, server)| capacity(state, server)).chain(absent_capacities(state)).collect()
 }
 
-/// The capacities of the masters that are joining, and of crashed ones in whose place none has come.
+/// The capacities of the masters that are still joining, and of the crashed masters that have not been
+/// replaced. A crashed master is replaced if a server names it as its predecessor, if a newer master has its
+/// address, or if any new master has joined since the crash.
 fn absent_capacities(state: &State) -> Vec<u64> {
     let masters = || state.servers().iter().filter(|(_, server)| server.roles.master);
     let replaced = BTreeSet::from_iter(masters().filter_map(|(_, server)| server.replaces));

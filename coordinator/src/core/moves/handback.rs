@@ -1,6 +1,10 @@
-//! Moves the tablets that a standby has adopted to their server, once that has restarted, or to an empty
-//! server that replaces it. They go straight from the frames, so the data is replicated once. A restarted
-//! server gets them also while balancing is off.
+//! Hands the tablets that a standby has taken over back to the crashed server, once that server has restarted. A
+//! new server that replaces the crashed one can get them too.
+//!
+//! Without a handback, the standby would copy the adopted data into its own log, and balancing would then move the
+//! data again. A handback sends the data straight from the standby's frames, so it is replicated only once.
+//!
+//! A restarted server gets its tablets even while balancing is off. A replacement gets them only while it is on.
 
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
@@ -23,7 +27,7 @@ impl Handbacks {
         ready_standbys(view).next().map(|_| self.next_check)
     }
 
-    /// Asks each standby whose tablets can go back for them.
+    /// Asks each standby for its adopted ranges, if a server is ready to take them.
     pub(in crate::core) fn advance(
         &mut self,
         view: &LeaderView<'_>,
@@ -37,7 +41,8 @@ impl Handbacks {
         }
     }
 
-    /// The proposal that follows from a standby's answer.
+    /// Returns the proposal to move the ranges that the standby `from` has offered, if that is still
+    /// possible.
     pub(in crate::core) fn offered(
         view: &LeaderView<'_>,
         from: ServerId,
@@ -54,7 +59,8 @@ fn ready_standbys(view: &LeaderView<'_>) -> impl Iterator<Item = ServerId> {
     view.state.adoptions().map(|(by, _)| by).filter(|by| target(view, *by).is_some())
 }
 
-/// A master that has joined since the crash, and has room for what the standby has adopted.
+/// A master that has joined since the crash, and whose free memory is at least one and a half times the
+/// adopted data that the standby has yet to copy. `None` while balancing is off.
 fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> Option<ServerId> {
     let state = view.state;
     let lost = state.servers().by_id(crashed)?;
@@ -70,7 +76,7 @@ fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> O
         let stats = view.detector.heartbeat(id).and_then(|report| report.master);
         stats.is_some_and(|stats| progress.left <= stats.room / 3 * 2)
     };
-    // The successor of another old server awaits tablets of its own.
+    // Skip a server that has restarted in the place of another old server. It awaits that server's tablets.
     let mut new = state.servers().iter().filter(|(id, server)| {
         server.is_ready_master()
             && has_come_since(*id)
@@ -80,12 +86,13 @@ fn replacement(view: &LeaderView<'_>, crashed: ServerId, standby: ServerId) -> O
     state.moves().is_balancing().then_some(id)
 }
 
-/// The server to which a move of the tablets that `standby` has adopted can begin.
+/// The server to which `standby` can hand its adopted tablets at present.
 fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
     let state = view.state;
     let moves = state.moves();
     let crashed = state.adopted_master(standby)?;
-    // Ids ascend, so this follows a server that has restarted several times.
+    // A restarted server has a new id, and names the id that it replaces. Ids ascend, so one pass follows the
+    // chain through several restarts.
     let successor = state.servers().iter().fold(crashed, |last, (id, server)| {
         if [Some(crashed), Some(last)].contains(&server.replaces) { id } else { last }
     });

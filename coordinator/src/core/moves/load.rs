@@ -1,17 +1,22 @@
-//! The load of masters and tables, and the two cases that moving whole tables cannot mend.
+//! Counts the operations of masters and tables, and relieves masters that are too busy. `layout/homes.rs` evens
+//! out load by moving whole kept tables. This file handles the two cases in which that does not help.
 //!
-//! **A hot master** has far more operations in its parts of spread tables than the others. Say that three
-//! masters serve 60,000, 20,000 and 10,000 a second. The first is at twice the mean of 30,000. The third can
-//! take 20,000 before it reaches the mean, so the first is asked for a range with a third of its operations.
+//! **A hot master** serves far more operations on spread tables than the other masters. Say that three masters
+//! serve 60,000, 20,000 and 10,000 operations per second. The first is at twice the mean of 30,000. The third can
+//! take 20,000 more before it reaches the mean. So the leader asks the first for a range that gets a third of
+//! its operations, and moves that *hot range* to the third.
 //!
-//! **A saturated master** is the bottleneck because of its kept tables, while the others have time. A rate
-//! cannot tell that, because a single request costs ten times as much as one in a batch. So masters report
-//! the time that their workers spend on requests. Spreading splits every batch, and is not undone. So a
-//! master that is merely busy keeps its tables.
+//! **A saturated master** has no time left because of its kept tables, while the other masters have time. Its
+//! busiest tables then spread. A rate of operations cannot show saturation, because an operation costs ten times
+//! as much alone as in a batch. So masters report the time that their workers spend on requests. A master that
+//! is busy but not saturated keeps its tables, because a spread splits every batch and is never undone.
+//!
+//! In each *count*, every master reports its total of operations, how busy it is, and a sample of its latest
+//! operations. The sample tells how the operations divide among the tables.
 //!
 //! # Invariants
-//! 1. A load counts only if it has lasted for [`LASTING_COUNTS`] counts.
-//! 2. A move of a hot range takes neither master across the mean.
+//! 1. The planner acts on a load only if it has lasted for [`LASTING_COUNTS`] counts.
+//! 2. The move of a hot range takes neither the source below the mean, nor the target above it.
 //!
 //! # Limits
 //! - Balancing counts operations, and ignores their size.
@@ -36,12 +41,12 @@ struct MasterCount {
     load: MasterLoad,
     /// Operations per second since the previous count.
     rate: Option<u64>,
-    /// The counts in a row in which it was saturated.
+    /// The number of counts in a row in which the master was saturated.
     saturated: usize,
 }
 
 impl MasterCount {
-    /// Its operations a second in the tables with so many samples.
+    /// The operations per second that this many of the master's samples stand for.
     fn rate_of(&self, samples: u64) -> Option<u64> {
         Some(self.rate?.saturating_mul(samples) / self.load.samples(|_| true).max(1))
     }
@@ -53,14 +58,16 @@ pub(in crate::core) struct Traffic {
     /// The masters' counts since the last move.
     counts: BTreeMap<ServerId, MasterCount>,
     next_count: Micros,
-    /// The hottest master, and in how many counts in a row it was too far above the mean.
+    /// The busiest master, and the number of counts in a row in which it was hot.
     hottest: Option<(ServerId, usize)>,
-    /// The rates of the busy tables at the last counts. They outlast moves, because they belong to the tables.
+    /// The rates of the busy tables at the last counts, the newest first. A move does not clear them, because
+    /// a table's load does not depend on its master.
     tables: VecDeque<BTreeMap<TableId, u64>>,
 }
 
 impl Traffic {
-    /// Whether the next count is due. If so, it takes the tables' rates from the last one.
+    /// Returns whether the next count is due. If so, it first derives the tables' rates from the previous
+    /// count.
     pub(super) fn begin_count(&mut self, now: Micros, interval: Duration) -> bool {
         if now < self.next_count {
             return false;
@@ -87,7 +94,8 @@ impl Traffic {
             let served = load.operations.saturating_sub(last.load.operations);
             served.saturating_mul(1_000_000).checked_div(now.0.saturating_sub(last.at.0))
         });
-        // Without new operations the samples are old, and the worker is busy as a backup.
+        // A master without new operations is not saturated. Its worker is busy as a backup, and its samples
+        // are old.
         let is_saturated = load.busy_percent >= SATURATED_PERCENT && rate != Some(0);
         let saturated = if is_saturated { last.map_or(0, |last| last.saturated) + 1 } else { 0 };
         self.counts.insert(server, MasterCount { at: now, load, rate, saturated });
@@ -106,7 +114,7 @@ impl Traffic {
         fresh.filter_map(|(server, count)| Some((*server, count.rate?))).collect()
     }
 
-    /// The operations a second that a table has kept up.
+    /// The lowest rate of a table in the last [`LASTING_COUNTS`] counts, in operations per second.
     pub(super) fn lasting_rate(&self, table: TableId) -> u64 {
         let at = |count: usize| self.tables.get(count).and_then(|rates| rates.get(&table)).copied();
         (0..LASTING_COUNTS).try_fold(u64::MAX, |min, count| Some(min.min(at(count)?))).unwrap_or(0)
@@ -120,8 +128,8 @@ impl Traffic {
         self.hottest.filter(|(_, counts)| *counts >= LASTING_COUNTS).map(|(server, _)| server)
     }
 
-    /// The move that relieves a hot master, with the thousandths of its operations that it may take. Call it
-    /// once for each count.
+    /// The move that relieves a hot master, and the thousandths of the master's operations that the range may
+    /// get. Call it exactly once per count, because it also counts how long the master has been hot.
     pub(super) fn hot_move(
         &mut self,
         fills: &Fills,
@@ -173,8 +181,11 @@ impl Traffic {
     }
 }
 
-/// The busiest kept tables with at least `own_percent` of a master's operations each, up to half of those. A
-/// table whose load is mostly on one key is left out, because that key would saturate its next master too.
+/// Chooses the kept tables of a saturated master that should spread: the busiest first, until they cover half
+/// of the master's operations. Each must have at least `own_percent` of the operations.
+///
+/// A table is left out if one of its keys gets more than half of the master's operations, because that key
+/// would saturate its next master too.
 fn busiest_tables(
     load: &MasterLoad,
     own_percent: u64,
@@ -214,7 +225,8 @@ mod tests {
         TableSamples { table: TableId(table), samples, of_hottest_key }
     }
 
-    /// Counts a second for each of these rates. Master `n` has only table `n`.
+    /// Plays one count for each entry of `seconds`, which has the three masters' rates. Returns what `look`
+    /// sees after each count. Master `n` has only table `n`.
     fn after_each_second<T>(seconds: &[[u64; 3]], look: impl Fn(&mut Traffic) -> T) -> Vec<T> {
         let mut traffic = Traffic::default();
         let mut served = [0; 3];

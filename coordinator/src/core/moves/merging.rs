@@ -1,4 +1,4 @@
-//! Asks masters to merge neighbouring tablets, so that the map stays small.
+//! Asks masters to merge their neighbouring tablets. Moves cut tablets, and the size of the tablet map is limited.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::state::{State, grant, takeover_of};
 #[derive(Debug, Default)]
 pub(super) struct MergeRound {
     map: MapVersion,
-    /// When to retry. By then a master's cleaner may have removed what prevented a merge.
+    /// When to ask again although the map is unchanged. By then, a master's cleaner may have removed the
+    /// stale log entries that prevented a merge.
     retry_at: Micros,
 }
 
@@ -44,7 +45,8 @@ impl MergeRound {
     }
 }
 
-/// Handles a master's merged tablets. Proposes those that the map still has in several parts.
+/// Handles the tablets that a master has merged. Proposes the same merge for each that is still several
+/// tablets in the map.
 pub(in crate::core) fn merged(
     state: &State,
     owner: ServerId,

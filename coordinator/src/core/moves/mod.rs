@@ -1,13 +1,41 @@
-//! The leader's work for moves: polls their masters, and proposes their ends
-//! (`docs/design/moves.md`). `planner.rs` begins those that drain and balance.
+//! Moves tablets between live masters. The *planner* decides which moves should begin, and this file drives each
+//! open move to its end (`docs/design/placement.md`, `docs/design/moves.md`). Only the leader runs this code.
 //!
-//! The masters copy the data between themselves. This is the leader's part of a move from 1 to 2:
+//! # Terms
+//! A table is cut into tablets by key hash. A move takes *ranges* of key hashes from a *source* to a *target*.
+//!
+//! - A *kept* table belongs whole on one master, because a client's batch then needs only one message. New
+//!   tables are normally kept. An operator can keep several tables *together*, on the same master.
+//! - A *spread* table belongs on all masters. A kept table spreads when it is too large or too busy for one
+//!   master, and the planner never undoes that. It is *spreading* until every master has a part.
+//! - A master's *part* of a table is all of the table's tablets that the master owns. The *width* of a part or
+//!   a range is its number of key hashes.
+//! - A master's *fillable* bytes are the memory that moves could fill if the master were empty.
+//! - A master's *share* is what the master should have. Its share of a spread table is in proportion to its
+//!   fillable bytes. A part is *even* if it differs from the share by no more than a *tolerance*.
+//! - A master's *move budget* is the bytes that one move may add to it at present.
+//! - A source is *pressed* if its writers could fill it before its move gets a turn. A pressed master slows
+//!   inserts down, and lets writers wait for memory instead of refusing them.
+//! - An *evacuation* takes data off a master that cannot hold it: a master that is being drained, or an
+//!   *overfull* standby, which has taken over more of a crashed master's data than fits in its memory.
+//!
+//! # Where to begin
+//! 1. `thresholds.rs` opens with an example that goes from sizes to moves, and has the planner's constants.
+//! 2. `Planner::check` in `planner.rs` is the loop: it collects reports, makes a plan, and begins moves.
+//! 3. `layout/mod.rs` makes the plan. Its three steps are `parts.rs`, `homes.rs` and `outgrown.rs`.
+//! 4. `priorities.rs` chooses among the moves that are due, and `rounds.rs` begins them.
+//!
+//! The other files each add one input or one special case, and `planner.rs` lists them.
+//!
+//! # Driving an open move
+//! The two masters copy the data between themselves. The leader polls both by repeating an order, and proposes
+//! the move's next stage to the coordinators:
 //!
 //! ```text
-//! stage       orders go to      it waits for                      and then proposes
-//! Copying     1 and 2           `Moved` from 2, or `CannotMove`   EndMove
-//! Committed   1 and 2           `Done` from both                  CloseMove
-//! Aborted     1 and 2           `Done` from both                  CloseMove
+//! stage       the leader waits for                                    and then proposes
+//! Copying     `Moved` from the target, or `CannotMove` from either    EndMove, which commits or aborts
+//! Committed   `Done` from both masters                                CloseMove
+//! Aborted     `Done` from both masters                                CloseMove
 //! ```
 
 mod absence;
@@ -47,9 +75,12 @@ use crate::state::State;
 #[derive(Debug)]
 struct MoveWatch {
     stage: MoveStage,
-    /// When each master is ordered next. One that has confirmed the end is left out.
+    /// When each master is polled next. A master is removed when it has confirmed the move's end, or has
+    /// crashed.
     polls: BTreeMap<ServerId, Micros>,
+    /// Whether a command for this move awaits its decision. No master is polled meanwhile.
     is_proposing: bool,
+    /// The target's last reported progress, for operators.
     bytes: u64,
 }
 
@@ -65,7 +96,7 @@ impl MoveWatch {
         Self { stage, polls: [(from, now), (to, now)].into(), is_proposing: false, bytes: 0 }
     }
 
-    /// The masters that may be ordered, and when.
+    /// The masters to poll, each with the time of its next poll.
     fn polls(&self) -> impl Iterator<Item = (ServerId, Micros)> {
         let all = self.polls.iter().map(|(server, at)| (*server, *at));
         all.filter(|_| !self.is_proposing)
@@ -119,7 +150,8 @@ impl MoveWork {
         }
         for (server, _) in Vec::from_iter(watch.polls().filter(|(_, at)| *at <= now)) {
             watch.polls.insert(server, now + ORDER_BACKOFF.min);
-            // The source takes each such order for a promise that its freeze will end soon.
+            // The source freezes its ranges only while these orders arrive, because only a decision ends a
+            // freeze. A leader without a majority cannot decide, so it sends the source no order.
             let may_freeze = server == open_move.from && watch.stage == MoveStage::Copying;
             if !may_freeze || view.has_majority() {
                 effects.push(LeaderEffect::Order(server, OrderCommand::Move(open_move.clone())));
@@ -136,7 +168,7 @@ impl MoveWork {
         }
     }
 
-    /// Handles the reply of one of a move's masters. Returns whether the reply is current.
+    /// Handles the reply of a move's source or target. Returns false if the reply is outdated.
     pub(super) fn answered(
         &mut self,
         now: Micros,
@@ -160,7 +192,8 @@ impl MoveWork {
         let is_target = server == order.to;
         match reply {
             OrderReply::Done if !is_copying => _ = watch.polls.remove(&server),
-            // The ranges are frozen from the target's last part until it is asked again.
+            // Poll the target often. When it has copied everything, the ranges stay frozen until the leader
+            // learns of that from the next poll.
             OrderReply::Moving(bytes) if is_copying && is_target => {
                 watch.bytes = bytes;
                 watch.polls.insert(server, now + MOVE_POLL_INTERVAL);

@@ -1,4 +1,5 @@
-//! The commands that set the placement of a table (`docs/design/placement.md`).
+//! Builds the commands that set a table's *placement*: kept on one master, spreading, or spread
+//! (`docs/design/placement.md`).
 
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::placement::{Placement, SpreadCause};
@@ -9,10 +10,12 @@ use crate::command::{Command, Principal};
 use crate::core::view::LeaderView;
 use crate::state::State;
 
-/// The command that creates a table. It begins spread if there may be no room to spread it later.
+/// The command that creates a table. The table begins on one master, unless memory is tight: there might then
+/// be no room to spread it later, so it begins spread.
 pub(in crate::core) fn creation(view: &LeaderView<'_>, name: String, by: Principal) -> Command {
     let fills = Fills::reported(view);
-    // A master that stands in for another is full only until that one returns.
+    // A master that holds an absent master's data is full only until that master returns. So while a master
+    // is absent, memory must also be tight in the whole cluster.
     let is_whole = fills.absent.is_empty() && view.state.adoptions().next().is_none();
     let lacks_room =
         fills.staying().any(MasterFill::is_tight) && (is_whole || fills.is_whole_cluster_tight());
@@ -32,7 +35,8 @@ pub(in crate::core) fn on_request(name: String, is_together: bool, by: Principal
     }
 }
 
-/// The command that keeps the planner from undoing an operator's move.
+/// The command that marks the tables of an operator's move as moved by hand, so that the planner does not
+/// undo the move.
 pub(in crate::core) fn after_manual_move(state: &State, id: MoveId) -> Option<Command> {
     let ranges = &state.moves().open().find(|open| open.id == id)?.ranges;
     let mut tables = Vec::from_iter(ranges.iter().map(|range| range.table));

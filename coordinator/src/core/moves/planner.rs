@@ -1,18 +1,31 @@
-//! Checks at intervals where the tables lie, begins the moves that are due, and says why one waits.
+//! The planner's loop: checks at intervals where the tables lie, begins the moves that are due, and tells
+//! operators why a move waits. `mod.rs` defines the terms.
 //!
 //! ```text
-//!  sizes.rs, load.rs, fills.rs   what the masters report
-//!  layout/                       where the tables should lie, and the moves to there
-//!  priorities.rs                 which of those and of the evacuations come first
-//!  rounds.rs                     their way through the coordinators
+//!  inputs    fills.rs        how large and how full each master is
+//!            sizes.rs        how large each table is, and whether it grows
+//!            load.rs         how busy the masters and the tables are
+//!            departed.rs     which drained masters are expected back
+//!  plan      layout/         where the tables should lie, and the moves that take them there
+//!            evacuation.rs   the moves that empty a draining master or relieve an overfull standby
+//!  choice    priorities.rs   which of these moves come first
+//!            absence.rs      whether balancing waits for a missing server
+//!            retries.rs      which sources wait after a failed move
+//!  action    rounds.rs       proposes the moves, and follows them to their ends
+//!            placement.rs    builds the commands by which a table begins or ends its spread
+//!  if idle   load.rs         relieves a master that is too busy
+//!            merging.rs      merges neighbouring tablets
 //! ```
 //!
+//! `handback.rs` works apart from this loop. It returns a standby's adopted tablets to a restarted server.
+//!
 //! # Invariants
-//! 1. A round is planned with reports from after the last one. Only a spread does not wait for those,
-//!    because it races with the table's writers.
-//! 2. The masters are *even* only if the plan has no move, and none waits.
-//! 3. A slow check is followed by a pause. If checks took longer than their interval, each request would
-//!    otherwise begin one. A closed move, a new placement or fast growth ends the pause, as a spread cannot wait.
+//! 1. A round of moves begins only when the masters of the previous round have reported their memory again.
+//!    Only a spread does not wait for these reports, because it races with the table's writers.
+//! 2. The masters are reported as *even* only if the plan has no move, and no move waits.
+//! 3. A slow check is followed by a pause. Otherwise, if checks took longer than their interval, every request
+//!    to the leader would start another check. A closed move, a changed placement or fast growth ends the pause,
+//!    because a spread cannot wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,9 +55,9 @@ use crate::core::view::LeaderView;
 #[derive(Clone, Debug)]
 struct DatedPlan {
     plan: LayoutPlan,
-    /// The last decision that it knows.
+    /// The last decided command that the leader had applied when it made the plan.
     applied: Slot,
-    /// Whether all masters had reported their room and their tables since the last move.
+    /// Whether all masters had reported their tables, and also their memory since their last move.
     is_informed: bool,
 }
 
@@ -59,13 +72,14 @@ impl DatedPlan {
 #[derive(Debug, Default)]
 pub(in crate::core) struct Planner {
     next_check: Micros,
-    /// When the last check began, until a later input tells how long it took.
+    /// When the last check began. [`Self::note_input`] takes this value to measure the check.
     check_began: Option<Micros>,
-    /// The list version at the last check.
+    /// The version of the server list at the last check.
     list: ListVersion,
-    /// The decision, the revision of the sizes and the masters for which the last plan had nothing to do.
+    /// The inputs of the last plan, if that plan had nothing to do: the last applied command, the revision of
+    /// the sizes, and the masters. While these stay the same, no new plan is needed.
     rests_at: Option<(Slot, u64, Fills)>,
-    /// The plan of the last check, which reports show.
+    /// The plan of the last check. Reports for operators reuse it.
     last_plan: Option<DatedPlan>,
     /// The masters that have kept tables.
     keepers: BTreeSet<ServerId>,
@@ -79,8 +93,8 @@ pub(in crate::core) struct Planner {
 }
 
 impl Planner {
-    /// Whether this master's writers should wait for the moves that are due from it. After repeated failures those
-    /// moves may never come, so nobody waits for them.
+    /// Whether this master's writers should wait for the moves that are due from it. After two failed moves
+    /// in a row this is false, because the moves may never succeed.
     pub(in crate::core) fn is_pressed(&self, master: ServerId) -> bool {
         self.pressed.contains(&master) && self.rounds.retries.failures(master) <= 1
     }
@@ -94,8 +108,10 @@ impl Planner {
         self.next_check
     }
 
-    /// Notes an input. The first one after a check bounds the time that the check took. If that is more than
-    /// half of the interval, the next check waits as long again.
+    /// Pauses after a slow check. Call it at every input of the leader.
+    ///
+    /// The core has no clock, so the time of the next input is the only measure of how long a check took. If
+    /// the check took more than half of its interval, the planner pauses for as long as the check took.
     pub(in crate::core) fn note_input(&mut self, now: Micros, heartbeat_interval: Duration) {
         let Some(began) = self.check_began.take_if(|began| *began < now) else {
             return;
@@ -106,7 +122,7 @@ impl Planner {
         }
     }
 
-    /// Checks the layout, and begins the next moves. The sizes must be refreshed.
+    /// Makes a plan, and begins the next moves. The caller must have refreshed `view.sizes`.
     pub(in crate::core) fn check(
         &mut self,
         view: &LeaderView<'_>,
@@ -118,7 +134,8 @@ impl Planner {
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }
-        // A new server may be just what a failed move has lacked.
+        // The servers have changed. A failed move may succeed with a new server, and ranges may have to
+        // return to a master that has given them away.
         if std::mem::replace(&mut self.list, state.list_version()) != self.list {
             self.rounds.forget_failures_and_history();
         }
@@ -127,7 +144,8 @@ impl Planner {
         view.sizes.request(view, effects);
         self.last_plan = None;
         let Ok(fills) = self.fills(view) else {
-            // A recovery may wait for long, and nothing moves meanwhile. No client must be slowed for that.
+            // Nothing can move, for example during a recovery, which may take long. So no master should slow
+            // its writers down for a move.
             return self.pressed.clear();
         };
         let priorities = Priorities::of(view, &fills, &self.absence, &self.rounds);
@@ -149,6 +167,8 @@ impl Planner {
             {
                 self.rounds.begin_moves(view, moves, effects);
             }
+            // No move can begin, and nothing holds balancing back. Only then does the planner merge tablets
+            // and look at the load. `Balancing::Once` ends as soon as no move waits.
             work @ (NextWork::Nothing | NextWork::Wait(_))
                 if is_fresh && last_goal == MoveGoal::Even =>
             {
@@ -180,7 +200,8 @@ impl Planner {
         Layout::of(view, fills, &self.rounds, &self.traffic, last_goal)
     }
 
-    /// The plan for the present layout. An idle cluster costs no walk through its tables.
+    /// Makes a plan, unless the last plan had nothing to do and its inputs are unchanged. So the leader of an
+    /// idle cluster does not walk through all tables at each check.
     fn plan_unless_resting(
         &mut self,
         view: &LeaderView<'_>,
@@ -197,7 +218,8 @@ impl Planner {
         let is_calm = layout.tables.iter().all(|table| table.size.growth(view.now) == Growth::None);
         let kept = layout.tables.iter().filter(|table| table.is_kept());
         self.keepers = kept.flat_map(|table| table.tablets).map(|tablet| tablet.owner).collect();
-        // No planned move begins while a standby lacks memory, and that may last.
+        // While a standby is overfull, only its evacuation runs, and that may take long. So writers must not
+        // wait for the moves of this plan.
         let may_move = view.standbys.overfull().is_none();
         self.pressed = if may_move { plan.pressed.clone() } else { BTreeSet::new() };
         let rests = plan.is_at_rest() && is_calm && self.rounds.is_fresh(view, fills);
@@ -217,7 +239,8 @@ impl Planner {
         self.rounds.history.expire(|table| view.sizes.of(table));
     }
 
-    /// Counts the masters' operations if that is due, and acts on the last counts.
+    /// If a count is due, acts on the masters' last counts of operations, and asks for new counts. The kept
+    /// tables of a saturated master spread, and a hot master gives a range away (`load.rs`).
     fn follow_load(
         &mut self,
         view: &LeaderView<'_>,
@@ -250,7 +273,7 @@ impl Planner {
 
     /// Handles a closed move, whether the planner or an operator began it.
     pub(in crate::core) fn move_closed(&mut self, view: &LeaderView<'_>, id: MoveId) {
-        // This check goes on with a spread, and asks for the sizes that the next round needs.
+        // Check at once, to continue a spread and to ask for the sizes that the next round needs.
         self.next_check = view.now;
         self.traffic.forget_masters();
         if let Some(report) = view.state.moves().reports().find(|report| report.what.id == id) {
@@ -258,8 +281,8 @@ impl Planner {
         }
     }
 
-    /// Follows a decided command. If that may begin or end a spread, which races with the table's
-    /// writers, the next check comes at once.
+    /// Reacts to a decided command. If the command may begin or end a spread, the next check is due at once,
+    /// because a spread races with the table's writers.
     pub(in crate::core) fn applied(&mut self, now: Micros, command: &Command) {
         match command {
             Command::SetBalancing(Balancing::Once) => self.absence.end_delay(),
@@ -274,8 +297,9 @@ impl Planner {
         }
     }
 
-    /// Records the `growth` of a master's tables. If that is fast, the next check is due at once, because all
-    /// that they take meanwhile may have to move. Returns whether it is.
+    /// Takes the bytes by which a master's fast-growing tables have grown since its previous report. If the
+    /// `growth` is large, the next check is due at once, because all data that arrives before a spread may
+    /// have to move. Returns whether the check is due.
     pub(in crate::core) fn weighed(&mut self, now: Micros, growth: u64) -> bool {
         if growth >= URGENT_GROWTH_BYTES {
             self.next_check = now;
@@ -283,7 +307,7 @@ impl Planner {
         growth >= URGENT_GROWTH_BYTES
     }
 
-    /// The report for operators. The sizes must be refreshed.
+    /// The report for operators. The caller must have refreshed `view.sizes`.
     pub(in crate::core) fn report(
         &self,
         view: &LeaderView<'_>,
@@ -312,8 +336,9 @@ impl Planner {
     /// Whether the masters are even, and why a move that is due does not begin.
     fn verdict(&self, view: &LeaderView<'_>, fills: &Fills) -> (bool, Option<String>) {
         let priorities = Priorities::of(view, fills, &self.absence, &self.rounds);
-        // A plan walks through all tables, so reports share that of the last check. But an operator who has just
-        // changed something must not be told that the masters are still even.
+        // A plan walks through all tables, so reports reuse the plan of the last check. But if a command was
+        // decided since then, plan again: an operator who has just changed something must not be told that
+        // the masters are still even.
         let last = self.last_plan.as_ref().filter(|last| last.applied == view.applied);
         let DatedPlan { plan, is_informed, .. } = last.cloned().unwrap_or_else(|| {
             let plan = self.layout(view, fills, priorities.last_goal).plan();

@@ -1,18 +1,21 @@
-//! Chooses the leader's next work for the layout, or the reason why there is none.
+//! Chooses what the planner does next, or finds the reason why a move that is due must wait.
 //!
-//! The first of these that has any work goes ahead:
+//! The first row that has any work goes ahead:
 //!
 //! ```text
-//!  evacuation.rs   a standby gives away adopted data that does not fit, because that data lacks a copy
-//!  layout/         tables begin to spread and give each master a part, because they may be filling one
-//!  evacuation.rs   draining masters give away their tablets
-//!  layout/         full masters are relieved, kept tables are gathered, and all get their shares
+//!  1. evacuation.rs   An overfull standby gives adopted data away, because that data lacks a copy.
+//!  2. layout/         Spreading tables give each master a part, because they may be filling their own master.
+//!  3. evacuation.rs   Draining masters give their tablets away.
+//!  4. layout/         Nearly full masters are relieved, split kept tables are gathered on one master, and all
+//!                     masters get their shares.
 //! ```
 //!
+//! Rows 1 to 3 also run while balancing is off.
+//!
 //! # Invariants
-//! 1. Whenever a move is due and does not begin, there is a reason for operators.
-//! 2. Spreads take turns with the other moves, unless their tables are being filled. So a stream of new
-//!    tables that spread holds up no drain.
+//! 1. Whenever a move is due and does not begin, operators can see the reason.
+//! 2. Rounds of spreads alternate with rounds of other moves, unless a spreading table is being filled. So a
+//!    stream of new tables that spread does not starve a drain.
 
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{ServerId, TableId};
@@ -27,9 +30,13 @@ use crate::core::view::LeaderView;
 /// What the leader does when no move is open.
 #[derive(Debug)]
 pub(super) enum NextWork {
+    /// Propose a new placement for these tables: they begin or end their spread.
     Place(Vec<TableId>, Placement),
+    /// Ask the sources which ranges they offer.
     Evacuate(Vec<WantedMove>),
+    /// Propose these moves, as far as they share no master.
     Move(Vec<PlannedMove>),
+    /// A move is due, but cannot begin for this reason.
     Wait(String),
     Nothing,
 }
@@ -38,11 +45,12 @@ pub(super) enum NextWork {
 #[derive(Debug)]
 pub(super) struct Priorities {
     evacuations: Vec<WantedMove>,
+    /// Whether a standby is overfull. Only its evacuation may then begin.
     is_overfull: bool,
     was_last_round_spread: bool,
-    /// The least urgent goal of the layout that is pursued.
+    /// The least urgent goal for which moves may begin. `Even` allows all moves, and `Spread` only spreads.
     pub(super) last_goal: MoveGoal,
-    /// Why other moves do not begin, although the settings ask for them.
+    /// Why balancing or a drain is held back, although the operator has asked for it.
     hold: Option<String>,
 }
 
@@ -91,13 +99,15 @@ impl Priorities {
         }
     }
 
-    /// Chooses among the evacuations and a `plan`. `backoff` says why a source must wait.
+    /// Chooses between the evacuations and the moves of the `plan`. `backoff` returns the reason if a source
+    /// must wait after a failed move.
     pub(super) fn next_work(
         self,
         mut plan: LayoutPlan,
         backoff: impl Fn(ServerId) -> Option<String>,
     ) -> NextWork {
-        // A missing server is no reason to wait if the others are even.
+        // `last_goal` is `Gather` only while balancing waits for a missing server. Do not report that wait if
+        // the remaining masters are even anyway.
         let hold = self.hold.filter(|_| self.last_goal != MoveGoal::Gather || !plan.is_at_rest());
         if self.is_overfull {
             plan = LayoutPlan::default();
@@ -112,6 +122,7 @@ impl Priorities {
         evacuations.retain(|it| backoff(it.from).is_none());
         let others_wait =
             !evacuations.is_empty() || plan.moves.iter().any(|it| it.goal != MoveGoal::Spread);
+        // Invariant 2: after a round of spreads, the other moves get a turn.
         if self.was_last_round_spread && others_wait && !plan.is_spread_urgent {
             plan.moves.retain(|it| it.goal != MoveGoal::Spread);
         }

@@ -1,4 +1,5 @@
-//! The backoff after failed moves. Each source has its own, so a move that keeps failing holds up no other.
+//! The backoff after failed moves. Each source has its own backoff, so a move that keeps failing does not delay
+//! the moves of other sources.
 
 use std::collections::BTreeMap;
 
@@ -36,11 +37,12 @@ impl MoveRetries {
         self.0.get(&source).map_or(0, |failure| failure.count)
     }
 
-    /// Why this source must not begin a move yet.
+    /// The reason for the source's last failure, if the source must still wait because of it.
     pub(super) fn backoff(&self, now: Micros, source: ServerId) -> Option<String> {
         self.0.get(&source).filter(|it| now < it.until).map(|failure| failure.why.clone())
     }
 
+    /// The reason for the source's last failure, even if its backoff has ended.
     pub(super) fn why(&self, source: ServerId) -> Option<String> {
         self.0.get(&source).map(|failure| failure.why.clone())
     }
@@ -50,8 +52,9 @@ impl MoveRetries {
         bytes >> self.failures(source).min(MAX_HALVINGS + 1)
     }
 
-    /// Narrows a move after failures, because it may have been too large, or one table may be the cause. The
-    /// ranges then take turns. From the second failure on, one that `may_be_cut` is halved.
+    /// Reduces a move to one range if the source's last move has failed, because that move may have been too
+    /// large, or one table may have caused the failure. Each retry tries another range. From the second
+    /// failure on, each failure also halves the range, if the range `may_be_cut`.
     pub(super) fn narrow(
         &self,
         source: ServerId,

@@ -1,10 +1,13 @@
-//! Begins the planner's moves in *rounds*, in which no two share a master, and follows them to their ends.
+//! Begins the planner's moves, and follows them to their ends. Moves begin in *rounds*. No two moves of a round
+//! share a master, and the next round begins when all have ended. A move passes through these methods:
 //!
 //! ```text
-//!  begin_moves, or request_offers and offered   the leader proposes the moves
-//!  decided                                      the coordinators have agreed, and they run
-//!  move_closed                                  both masters of each are awaited
-//!  record_fresh_report                          they have reported their new room
+//!  begin_moves           The leader proposes a move whose ranges the plan has chosen.
+//!    or request_offers   The leader asks a source to choose the ranges,
+//!       and offered      and proposes the move when the source has answered.
+//!  decided               The coordinators have accepted or refused the move. `mod.rs` drives an accepted move.
+//!  move_closed           The move has ended. The planner awaits new reports from its source and its target.
+//!  record_fresh_report   A master has reported its memory again, so the next round can rely on the figures.
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,20 +28,23 @@ use crate::core::view::LeaderView;
 use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{MOVE_WHOLE, State, check_ranges};
 
-/// The present round, and what earlier ones have left.
+/// The present round, and the failures and the move history of earlier rounds.
 #[derive(Debug, Default)]
 pub(in crate::core) struct MoveRounds {
     /// The target and the kind of each move, by its source.
     moves: BTreeMap<ServerId, (ServerId, MoveKind)>,
-    /// The sources whose moves wait for an offer or a decision, and until when. Either may be lost.
+    /// The sources whose moves wait for an offer or a decision, each with a timeout, because either may be
+    /// lost.
     beginning: BTreeMap<ServerId, Micros>,
-    /// The masters of the last moves that have not reported since their end.
+    /// The sources and targets of closed moves that have sent no heartbeat since. Their last reports are
+    /// outdated.
     awaited: BTreeSet<ServerId>,
     split: SplitPolicy,
-    /// Whether the last round has spread tables.
+    /// Whether the last round consisted of spreads.
     pub(super) was_last_spread: bool,
     pub(super) retries: MoveRetries,
-    /// A master may stay hot for long, which must not delay its other moves.
+    /// Moves of hot ranges have their own backoff. They may keep failing for long, for example if one key is
+    /// hot, and that must not delay the source's other moves.
     pub(super) hot_retries: MoveRetries,
     pub(super) history: MoveHistory,
 }
@@ -50,31 +56,33 @@ enum MoveKind {
     HotRange,
 }
 
-/// Where the next offer of an evacuation may split a master's data.
+/// Where the source of an evacuation may cut its data for the next offer. A cut adds a tablet to the map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum SplitPolicy {
     #[default]
     Anywhere,
-    /// The last move was refused for too many tablets.
+    /// Offer only whole tablets. The last move was refused, because it would have made too many tablets.
     BetweenTablets,
-    /// No whole tablet was small enough either. A drain then moves all tablets, so that it ends.
+    /// No whole tablet was small enough for the target's share. A drain then moves all tablets at once, so
+    /// that it can finish.
     Nowhere,
 }
 
 impl MoveRounds {
-    /// Whether no move is open, or about to be.
+    /// Whether no move is open, and none waits for an offer or a decision.
     pub(super) fn is_free(&self, view: &LeaderView<'_>) -> bool {
         view.state.moves().open().next().is_none()
             && self.beginning.values().all(|until| *until <= view.now)
     }
 
-    /// Whether all these reports are also from after the last move.
+    /// Whether `fills` is up to date: no move is under way, and every master has reported since its last
+    /// move.
     pub(super) fn is_fresh(&self, view: &LeaderView<'_>, fills: &Fills) -> bool {
         self.is_free(view)
             && fills.masters.iter().all(|master| !self.awaited.contains(&master.server))
     }
 
-    /// Forgets the failures and the trails, because servers or placements have changed.
+    /// Forgets the failed moves and the move history. Call it when servers or placements have changed.
     pub(super) fn forget_failures_and_history(&mut self) {
         self.retries = MoveRetries::default();
         self.hot_retries = MoveRetries::default();
@@ -93,14 +101,16 @@ impl MoveRounds {
         self.beginning.insert(from, now + MOVE_BACKOFF.min);
     }
 
-    /// Proposes the most urgent of these moves that share no master.
+    /// Proposes a round. `moves` has the most urgent move first, and a move is skipped if its source or
+    /// target is already in the round.
     pub(super) fn begin_moves(
         &mut self,
         view: &LeaderView<'_>,
         moves: Vec<PlannedMove>,
         effects: &mut Vec<LeaderEffect>,
     ) {
-        // The next step of a spread must not wait for a longer move.
+        // A round has only spreads, or no spread. Otherwise a spread's next step could wait for a long move
+        // of another kind.
         let spreads = moves[0].goal == MoveGoal::Spread;
         let mut busy = BTreeSet::new();
         for PlannedMove { goal, from, to, mut ranges } in moves {
@@ -117,7 +127,7 @@ impl MoveRounds {
         }
     }
 
-    /// Asks the sources of evacuations for their ranges.
+    /// Asks the source of each evacuation to offer ranges of the wanted size.
     pub(super) fn request_offers(
         &mut self,
         view: &LeaderView<'_>,
@@ -125,11 +135,12 @@ impl MoveRounds {
         effects: &mut Vec<LeaderEffect>,
     ) {
         let may_split = self.split == SplitPolicy::Anywhere;
-        // After a refusal, only one move is attempted.
+        // After a refusal for too many tablets, try only one move.
         let count = if may_split { moves.len() } else { 1 };
         for &WantedMove { from, to, bytes } in &moves[..count] {
             let bytes = match (self.split, view.standbys.overfull()) {
-                // An offer is an estimate, and may not have fitted. The same request would fail for good.
+                // The size of an offer is an estimate, so the last move may not have fitted its target. Ask
+                // for less after each failure, because the same request would fail again.
                 (SplitPolicy::Anywhere, Some(_)) => self.retries.halved(from, bytes),
                 (SplitPolicy::Nowhere, None) => u64::MAX,
                 _ => bytes,
@@ -139,7 +150,8 @@ impl MoveRounds {
         }
     }
 
-    /// The order that asks a hot master for a range with `per_mille` of its operations.
+    /// Returns the order that asks a hot master for a range with at most `per_mille` thousandths of its
+    /// operations.
     pub(super) fn request_hot_range(
         &mut self,
         now: Micros,
@@ -150,7 +162,8 @@ impl MoveRounds {
         LeaderEffect::Order(wanted.from, OrderCommand::OfferHot { per_mille, bytes: wanted.bytes })
     }
 
-    /// Handles the ranges that a master offers. Returns the proposal of their move.
+    /// Handles the ranges that a source offers. Returns the proposal to move them. If no range can move, the
+    /// source backs off as after a failed move.
     pub(in crate::core) fn offered(
         &mut self,
         now: Micros,
@@ -227,7 +240,7 @@ impl MoveRounds {
                 let why = format!("move {} was aborted: {why}", what.id);
                 return self.retries_of(kind).record(view.now, what.from, why);
             }
-            // What these have moved may well belong where it was.
+            // Record no history for manual moves, evacuations or spreads: those ranges may return.
             (None, None | Some(MoveKind::Evacuation | MoveKind::Layout(MoveGoal::Spread))) => {}
             (None, Some(kind)) => {
                 let sized =
@@ -246,7 +259,8 @@ impl MoveRounds {
     }
 }
 
-/// Whether a move has failed only because a table is gone. The next one can then begin at once.
+/// Whether a table of these ranges has been dropped. That explains a move's failure, so the source needs no
+/// backoff.
 fn has_dropped_table(state: &State, ranges: &[TabletGrant]) -> bool {
     ranges.iter().any(|range| state.table(range.table).is_none_or(|it| it.dropping.is_some()))
 }

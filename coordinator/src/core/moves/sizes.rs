@@ -1,10 +1,11 @@
-//! The sizes of tables, from what their masters report. A size is the memory that the table takes, with its
-//! indexes and the ends of segments that its objects leave unused.
+//! The sizes of tables, added up from their masters' reports. To *weigh* a part is to report its bytes. A table's
+//! size is the memory that the table takes, including its indexes and the unused ends of its segments.
 //!
 //! # Invariants
-//! 1. A size belongs to its table. It changes only when each owner has weighed just the hashes that it
-//!    has, so no move, takeover or recovery makes a table look larger.
-//! 2. An idle cluster costs no message and no walk through the tablet map.
+//! 1. A table's size changes only when every owner has weighed exactly the key hashes that the map gives it.
+//!    Otherwise a range could count on both its old and its new master, and a move, a takeover or a recovery
+//!    would make the table look larger.
+//! 2. In an idle cluster, the leader sends no request for sizes, and does not walk through the tablet map.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::core::effects::LeaderEffect;
 use crate::core::view::LeaderView;
 use crate::state::{State, width};
 
-/// How a table or a master has changed lately.
+/// How fast a table has grown lately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Growth {
     #[default]
@@ -33,20 +34,22 @@ pub(super) enum Growth {
 pub(super) struct TablePart {
     /// The number of its key hashes.
     pub(super) width: u128,
-    /// Its bytes, once it has been weighed with that width.
+    /// The part's bytes. `None` until the master has weighed the part at its present width.
     pub(super) bytes: Option<u64>,
 }
 
 /// What is known of one table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableSize {
-    /// Its bytes. `None` until they are first reported.
+    /// The sum of the parts when all were last weighed. `None` until then.
     pub(super) bytes: Option<u64>,
     pub(super) parts: BTreeMap<ServerId, TablePart>,
-    /// The sum of all changes that writes have made to its parts.
+    /// The sum of all changes in the parts' sizes, with growth and shrinkage both counted as positive. Moves
+    /// add nothing. The move history expires by this figure.
     pub(super) written: u64,
-    /// Until when it counts as growing, and as growing fast.
+    /// Until when the table counts as growing.
     pub(super) grows_until: Micros,
+    /// Until when the table counts as growing fast.
     pub(super) grows_fast_until: Micros,
 }
 
@@ -61,7 +64,7 @@ impl TableSize {
         }
     }
 
-    /// Takes the owners of `tablets`. A part that has changed its width must be weighed again.
+    /// Updates the parts from the table's `tablets`. A part whose width has changed must be weighed again.
     pub(super) fn follow(&mut self, tablets: &[Tablet]) {
         let known = std::mem::take(&mut self.parts);
         for tablet in tablets {
@@ -85,16 +88,18 @@ impl TableSize {
 /// The leader's knowledge of all tables.
 #[derive(Debug, Default)]
 pub(in crate::core) struct TableSizes {
-    /// The map that `tables` follows.
+    /// The version of the tablet map from which `tables` was last updated.
     map: MapVersion,
     /// What [`weighs_memory`] was when the sizes were asked for.
     weighs_memory: bool,
     tables: BTreeMap<TableId, TableSize>,
     by_owner: BTreeMap<ServerId, Vec<TableId>>,
-    /// The masters that have answered, each with its total and the map of its last whole answer.
+    /// The masters that have answered. If a master's last answer covered all its tables, the value has the
+    /// master's total bytes and the map's version at that time. The leader asks again when either changes.
     answers: BTreeMap<ServerId, Option<(u64, MapVersion)>>,
-    /// Counts the changes, and those that the sizes include.
+    /// Counts the changes of the map and the answers.
     changes: u64,
+    /// The value of `changes` when the tables' sizes were last added up.
     revision: u64,
 }
 
@@ -113,19 +118,21 @@ impl TableSizes {
         self.by_owner.keys().copied().find(|owner| !self.answers.contains_key(owner))
     }
 
-    /// Changes whenever a size or a part may have.
+    /// A number that changes whenever a size or a part may have changed.
     pub(super) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Takes in the changes of the map and the latest answers.
+    /// Brings the sizes up to date with the tablet map and the latest answers.
     pub(in crate::core) fn refresh(&mut self, state: &State) {
-        // Parts that were weighed in different ways would look uneven.
+        // An upgrade has changed what masters weigh. Start again, because a mix of both kinds of figures
+        // would make even parts look uneven.
         if self.weighs_memory != weighs_memory(state) {
             *self = Self { weighs_memory: weighs_memory(state), ..Self::default() };
         }
         if self.map != state.map_version() {
-            // A table that appears later is new, and weighs nothing until it is reported.
+            // A table that appears after this leader's first refresh has just been created, so it counts as
+            // empty until it is reported. The tables of the first refresh may have any size.
             let is_empty = self.revision > 0;
             self.map = state.map_version();
             self.changes += 1;
@@ -150,7 +157,7 @@ impl TableSizes {
         }
     }
 
-    /// Asks the masters whose data or tablets have changed.
+    /// Asks for sizes from each master whose data or tablets have changed since its last complete answer.
     pub(super) fn request(&self, view: &LeaderView<'_>, effects: &mut Vec<LeaderEffect>) {
         for (&server, tables) in &self.by_owner {
             let stats = view.detector.heartbeat(server).and_then(|report| report.master);
@@ -168,8 +175,8 @@ impl TableSizes {
         }
     }
 
-    /// Records a master's answer: the `bytes` of the `asked` tables, and its `total`. Returns by how
-    /// much its fast growing tables have grown since its last one.
+    /// Records a master's answer: the `bytes` of the `asked` tables, and the `total` of all its data. Returns
+    /// the bytes by which its fast-growing tables have grown since its previous answer.
     pub(in crate::core) fn record(
         &mut self,
         now: Micros,
@@ -180,7 +187,8 @@ impl TableSizes {
         total: u64,
     ) -> u64 {
         let until = now + state.heartbeat_interval() * GROWTH_HEARTBEATS;
-        // The masters of a move may be ahead of the map, or behind it.
+        // A move's target may already count the moving ranges, and after the copying its source may or may
+        // not count them. So ignore what these masters report about the moving tables (invariant 1).
         let in_flux = state.moves().open().find(|open| {
             open.to == server || (open.from == server && open.stage != MoveStage::Copying)
         });
@@ -209,7 +217,8 @@ impl TableSizes {
     }
 }
 
-/// Below this version, masters weigh only the entries of a table.
+/// Whether masters report all memory that a table takes. Below this cluster version, they report only the
+/// bytes of its log entries.
 pub(in crate::core) fn weighs_memory(state: &State) -> bool {
     state.cluster_version() >= ProtocolVersion::V19
 }

@@ -1,42 +1,52 @@
-//! Slows down clients that fill a table faster than the leader and its moves can spread it.
+//! Backpressure for clients that fill a master faster than moves can take the data away.
 //!
-//! The leader needs some heartbeats to notice that a table must spread, and a small master can be full by
-//! then. While the table spreads, its first master still gets most of its inserts, and has to pass most of
-//! those on. A fill at full speed would so write its data twice. It is faster to let the moves go first.
+//! There are two rates:
+//! - **While a table may yet have to spread.** The leader needs some heartbeats to notice that a table must
+//!   spread, and a small master could be full by then. So the data may grow by a third of the memory per second.
+//! - **While moves are due.** During a spread, the table's first master still gets most inserts, and must pass
+//!   most of them on. At full speed, most data would be written twice, so it is faster to let the moves go first.
+//!   A master with 512 MiB then accepts 8 MiB per second, plus an eighth of what its move sends.
+//!
+//! The leader says which rate applies (`coordinator/src/core/growth.rs`).
 //!
 //! # Invariants
-//! 1. No write is refused. A connection only pauses, for at most [`MAX_PAUSE`] at a time.
-//! 2. Clients may add data at the limit's rate however slow the move is, and only a connection that adds
-//!    data pauses.
+//! 1. This limit refuses no write. A connection only pauses, for at most [`MAX_PAUSE`] at a time.
+//! 2. Clients may always add data at the limit's rate, however slow the move is.
+//! 3. Only a connection that adds data pauses.
 
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
 use ramkeep_wire::placement::GrowthLimits;
 
-/// A master whose tables may yet have to spread takes at least this long to fill.
+/// While a master's tables may yet have to spread, filling its memory takes at least this many seconds.
 const MIN_FILL_SECONDS: u64 = 3;
-/// The same while one spreads. The tables of several masters take turns, so it allows for many moves.
+/// Replaces [`MIN_FILL_SECONDS`] while moves are due. It leaves time for many moves, because the moves of
+/// several masters may have to take turns.
 const MIN_FILL_SECONDS_IN_SPREAD: u64 = 64;
-/// The bytes a second by which the data may always grow.
+/// The lowest limit, in bytes per second.
 const MIN_RATE: u64 = 1 << 20;
-/// The highest rate in a spread. Faster inserts would only take the time of its moves.
+/// The highest limit while moves are due, in bytes per second. Faster inserts would only take time from the
+/// moves.
 const MAX_RATE_IN_SPREAD: u64 = 12 << 20;
 /// The data may also grow by `1 / SENT_DIVISOR` of the bytes that a move has sent.
 const SENT_DIVISOR: u64 = 8;
-/// Clients may be this far ahead without a pause, so that a single large value causes none.
+/// Clients may be this far ahead of the rate without a pause, so that a single large value causes no pause.
 const BURST: Duration = Duration::from_millis(100);
-/// Debt beyond this is forgiven. So it must cover one turn of each connection that fills a table.
+/// The longest pause. Debt beyond it is forgiven, so it must be long enough to pay for one batch from each
+/// connection that fills a table. Otherwise large batches would outrun the limit.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// A token bucket for the growth of the data: its entries, and its keys in sorted indexes.
+/// A token bucket for the growth of the data, which counts log entries and keys in sorted indexes. Growth is
+/// paid for from `credit` first. The rest becomes *debt*: the time that this growth takes at `rate`.
 #[derive(Debug)]
 pub(crate) struct InflowLimit {
-    /// Bytes a second.
+    /// Bytes per second.
     rate: u64,
-    /// The bytes that moves and removals have paid for, and that clients have not added yet.
+    /// The bytes that clients may add without debt, because moves have sent data or clients have removed
+    /// data.
     credit: u64,
-    /// When the rate has paid for the rest of the growth so far.
+    /// When the present debt will be paid off.
     paid_at: Micros,
 }
 
@@ -59,7 +69,8 @@ impl InflowLimit {
         self.add_credit(bytes as u64 / SENT_DIVISOR);
     }
 
-    /// At most a second's worth is saved. Otherwise a table that was emptied could fill up unchecked.
+    /// The credit is capped at one second of the rate. Otherwise a table that was emptied could fill up again
+    /// without a limit.
     fn add_credit(&mut self, bytes: u64) {
         self.credit = (self.credit + bytes).min(self.rate);
     }
@@ -69,9 +80,10 @@ impl InflowLimit {
         self.paid_at > now + BURST / 2
     }
 
-    /// Charges the `change` of the live bytes by one turn of a connection. Returns until when that pauses.
+    /// Charges a connection for the `change` of the live bytes in one of its turns. If the connection must
+    /// pause, returns when it may continue.
     pub(crate) fn charge(&mut self, now: Micros, change: i64) -> Option<Micros> {
-        // Overwrites with values of varying size cancel out.
+        // Shrinkage earns credit, so that overwrites with values of varying size cancel out.
         self.add_credit(change.min(0).unsigned_abs());
         let growth = change.max(0).unsigned_abs();
         let unpaid = growth.saturating_sub(self.credit);

@@ -1,4 +1,12 @@
-//! What the writer remembers of the ranges that leave it by a move (`docs/design/moves.md`).
+//! The writer's state for moves of which this master is the source (`docs/design/moves.md`).
+//!
+//! ```text
+//!  outflow.rs    the keys that the running move must send again, because they have changed
+//!  inflow.rs     the rate limit on inserts, which keeps writers from outrunning a move
+//!  shedding.rs   whether the writers of a full master wait for a move, or are refused
+//! ```
+//!
+//! This file also remembers the ranges that have left, because the log may still hold stale entries of them.
 
 mod inflow;
 mod outflow;
@@ -23,21 +31,25 @@ pub(crate) use outflow::Outflow;
 #[derive(Debug, Default)]
 pub(crate) struct OutgoingMoves {
     pub(crate) outflow: Option<Box<Outflow>>,
-    /// The tables of which ranges have moved away.
+    /// The tables of which this master has given ranges away. It then refuses a late order to take such a
+    /// table's first tablets (rule `ignore-late-orders`).
     released: BTreeSet<TableId>,
-    /// The ranges that have moved away, or whose replay was abandoned. The log may have stale
-    /// entries of them.
+    /// The ranges that have moved away, or whose replay was abandoned. The log may still hold stale entries
+    /// of these ranges.
     discarded: BTreeSet<TabletGrant>,
     max_backlog: usize,
     shedding: Shedding,
     /// Whether balancing would move data away if this master were full.
     is_balanced: bool,
-    /// What the leader has said last, and this master's memory.
+    /// The leader's last limits on this master's growth.
     limits: GrowthLimits,
+    /// This master's `--memory`, from which the rate limit on inserts follows.
     memory: u64,
-    /// When the leader has last shown that it works on a spread. `None` until the next tick after that.
+    /// When the leader last renewed its limits. A renewal sets it to `None`, and the next tick fills in the
+    /// time.
     renewed_at: Option<Micros>,
-    /// Set while a table of this master spreads, or may have to.
+    /// The rate limit on inserts. It exists while the leader slows inserts, or this master has tables that
+    /// may have to spread.
     inflow: Option<InflowLimit>,
 }
 
@@ -59,8 +71,9 @@ impl OutgoingMoves {
         Self { max_backlog, ..Self::default() }
     }
 
-    /// Advances the `timeout` within which the leader must act. Without a leader no table spreads, so
-    /// inserts are no longer slowed for that.
+    /// Advances the timers. The leader has `timeout` to begin a move for waiting writers, and to renew its
+    /// order to slow inserts. That order expires because no move begins without a leader, so slow inserts
+    /// would be useless.
     pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
         self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_spreading());
         planted::hook!(SLOW_INSERTS_FOR_EVER => return);
@@ -96,24 +109,26 @@ impl OutgoingMoves {
         are_served
     }
 
-    /// Takes what the leader says about the tables that spread from this master, which has `memory` bytes.
+    /// Applies the leader's `limits` to this master, which has `memory` bytes.
     pub(crate) fn limit_growth(&mut self, limits: GrowthLimits, memory: u64) {
         self.renew_limits();
         self.memory = memory;
         if limits.slows_inserts {
             self.shedding.renew();
         }
-        // A repeated order must not forgive what writers owe.
+        // Keep the token bucket if the order is only repeated. A new bucket would forget the writers' debt.
         if std::mem::replace(&mut self.limits, limits) == limits {
             return;
         }
         let last = std::mem::replace(&mut self.inflow, InflowLimit::of(limits, memory));
+        // While balancing is off, only a spread can free memory here. That possibility has come or gone, so
+        // decide again whether writers may wait for a move.
         if last.is_some() != limits.may_spread && !self.is_balanced {
             self.set_balanced(false);
         }
     }
 
-    /// Records that the move has sent a part with so many `bytes`.
+    /// Records that the move has sent this many `bytes` to its target.
     pub(crate) fn record_sent(&mut self, bytes: usize) {
         if bytes > 0 {
             self.shedding.renew();
@@ -123,18 +138,19 @@ impl OutgoingMoves {
         }
     }
 
-    /// Records that the leader is at work, so that its limits go on.
+    /// Records that the leader is still working on this master's moves, so that its limits do not expire.
     pub(crate) fn renew_limits(&mut self) {
         self.renewed_at = None;
     }
 
-    /// Whether the leader is about to spread data from this master: a growing table, or a part of a nearly full log.
-    /// The next move may have to wait for other masters' moves.
+    /// Whether the leader has said that moves from this master are due, and that inserts must not outrun
+    /// them. Either a table is spreading from here, or this master is short of memory. The next move may have
+    /// to wait for other masters' moves.
     pub(crate) fn is_spreading(&self) -> bool {
         self.limits.slows_inserts
     }
 
-    /// Whether inserts wait for a table to spread.
+    /// Whether inserts are being paused for the sake of such moves.
     pub(crate) fn holds_up_inserts(&self, now: Micros) -> bool {
         self.is_spreading() && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
     }
@@ -158,7 +174,7 @@ impl OutgoingMoves {
         self.outflow.take()
     }
 
-    /// Ends a move whose `ranges` belong to its target.
+    /// Ends a committed move. Its `ranges` belong to the target from here on.
     pub(crate) fn commit(&mut self, ranges: &[TabletGrant]) {
         self.outflow = None;
         self.shedding.renew();
@@ -185,8 +201,10 @@ impl OutgoingMoves {
         }
     }
 
-    /// Whether a recovery may find entries of a tablet from before its takeover, if it can find
-    /// segments from `oldest` on.
+    /// Whether the log may still hold entries of this tablet's keys from before its takeover, which is the
+    /// log position at which this master received the tablet. `oldest` is the oldest segment that a recovery
+    /// could find. Merging such a tablet could make the stale entries count again (rule
+    /// `new-takeover-per-move`).
     pub(crate) fn has_stale(&self, tablet: &OwnedTablet, oldest: SegmentId) -> bool {
         planted::hook!(MERGE_STALE => return false);
         let range = tablet.range;
@@ -197,7 +215,7 @@ impl OutgoingMoves {
     }
 }
 
-/// The state that the target needs in addition to the objects, as of the freeze.
+/// What the target needs in addition to the objects, as it was when the source froze the ranges.
 #[derive(Debug)]
 pub(crate) struct Handover {
     pub(crate) calls: Vec<Completion>,

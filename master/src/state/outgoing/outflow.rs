@@ -1,7 +1,10 @@
 //! Tracks the keys that the source of a move has yet to send. `moves/parts.rs` encodes them.
 //!
+//! The source walks through its hash index once, and sends each object of the moving ranges. Clients keep writing
+//! meanwhile. If a key changes after the walk has passed it, the key is marked *dirty*, and is sent again.
+//!
 //! # Invariants
-//! 1. Each key of the ranges is ahead of the cursor, is marked dirty, or was sent in its current
+//! 1. Each key of the ranges is ahead of the walk's cursor, is marked dirty, or was sent in its current
 //!    state (rule `move-commits-only-synced`).
 
 use std::collections::BTreeMap;
@@ -21,10 +24,11 @@ pub(crate) struct Outflow {
     pub(crate) cursor: Option<Spot>,
     /// The dirty keys, each with its highest removed version.
     changed: BTreeMap<(TableId, Vec<u8>), Version>,
-    /// Bytes of memory for `changed`. Once above `max_backlog`, it never falls.
+    /// The bytes of memory that `changed` takes. Once above `max_backlog`, it never falls, and the move
+    /// fails.
     pub(crate) behind: usize,
     max_backlog: usize,
-    /// Number of parts built.
+    /// The number of messages with entries that have been built for the target.
     pub(crate) parts: u64,
 }
 
@@ -48,7 +52,7 @@ impl Outflow {
     /// Records a write to a key, or the removal of its version `removed`.
     #[inline(never)]
     pub(crate) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
-        // The walk will find a key ahead of its cursor in the state that it has then.
+        // A key ahead of the cursor needs no mark, because the walk will send its latest state.
         let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
         planted::hook!(MOVE_MISSES_REMOVALS if removed > Version(0) => let is_sent = false);
         let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
@@ -67,7 +71,7 @@ impl Outflow {
         }
     }
 
-    /// Takes one of the keys to send.
+    /// Takes one dirty key, with the highest version that was removed from it.
     pub(crate) fn pop(&mut self) -> Option<(TableId, Vec<u8>, Version)> {
         // Changes were dropped, so the move must fail. A falling backlog would hide that.
         if self.has_overflowed() {

@@ -1,15 +1,16 @@
-//! A table's *trail* lists the ranges that balancing has moved off each master, so that no range returns.
+//! The *move history* lists the ranges that balancing has moved off each master, so that no range returns.
 //!
-//! The planner estimates a range by its width. Say that a range holds a list of 40 MiB, and little else.
-//! Whichever master has it is too full, and without this record the range would move back and forth for ever.
+//! The planner estimates a range's bytes from its width. Say that a narrow range holds a list of 40 MiB, and the
+//! table holds little else. Whichever master owns that range has too much of the table. Without the history, the
+//! range would move back and forth for ever.
 //!
-//! A trail ends in these cases:
+//! A table's history is forgotten in these cases:
 //! - The table's size has changed by more than an eighth, so its ranges may have other sizes too. Growth and
-//!   shrinkage add up, as the masters report them. Overwrites that leave the size alone do not count.
+//!   shrinkage both count towards that eighth. Overwrites that leave the size alone do not count.
 //! - The table is dropped.
-//! - The table is kept together, and the number, size or rate of all kept tables has changed. Such a table
-//!   is placed by what the other kept tables need.
-//! - The planner forgets all trails, because the servers or an operator's settings have changed.
+//! - The table is kept, and the number, the total size or the total rate of the kept tables has changed. The best
+//!   master for a kept table depends on the other kept tables.
+//! - The servers, or a table's placement or eviction policy, have changed. All tables' history is then forgotten.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +22,16 @@ use crate::core::moves::thresholds::{HISTORY_EXPIRY_DIVISOR, HOT_RATE};
 
 #[derive(Debug, Default)]
 struct TableHistory {
-    /// The table's [`TableSize::written`] when the trail began: the sum of its changes of size.
+    /// The table's [`TableSize::written`] when this history began.
     written: u64,
     /// The ranges that each master has given away.
     given: BTreeMap<ServerId, Vec<TabletGrant>>,
-    /// Whether a range has moved for its load. Giving all masters equal widths would undo that move.
+    /// Whether a range has moved because it was hot. The planner then does not even out the table's widths,
+    /// because that would undo the move.
     has_hot_range: bool,
 }
 
-/// The totals of all tables that are kept together: their number, bytes and operations per second.
+/// The totals of all kept tables: their number, bytes and operations per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::core::moves) struct KeptBurden {
     tables: usize,
@@ -44,7 +46,8 @@ impl KeptBurden {
         self.rate = self.rate.saturating_add(rate);
     }
 
-    /// A rate fluctuates, so it must double or halve, and change by more than half of [`HOT_RATE`].
+    /// Whether the totals have changed enough to forget the kept tables' history. Rates fluctuate, so the
+    /// rate must double or halve, and also change by more than half of [`HOT_RATE`].
     fn differs_from(self, other: Self) -> bool {
         self.tables != other.tables
             || self.bytes.abs_diff(other.bytes) > other.bytes / HISTORY_EXPIRY_DIVISOR
@@ -52,16 +55,16 @@ impl KeptBurden {
     }
 }
 
-/// The trails of the tables that balancing has moved.
+/// The history of each table that balancing has moved.
 #[derive(Debug, Default)]
 pub(in crate::core::moves) struct MoveHistory {
     by_table: BTreeMap<TableId, TableHistory>,
-    /// The totals of the kept tables when their trails were last ended.
+    /// The totals of the kept tables when their history was last forgotten.
     kept: KeptBurden,
 }
 
 impl MoveHistory {
-    /// Ends the trails of the kept tables, if their `burden` has changed.
+    /// Forgets the history of all kept tables if their `burden` has changed enough.
     pub(in crate::core::moves) fn follow_kept(
         &mut self,
         burden: KeptBurden,
@@ -87,7 +90,7 @@ impl MoveHistory {
         history.has_hot_range |= is_hot;
     }
 
-    /// Ends the trails of tables that are dropped, or whose size has changed enough.
+    /// Forgets the history of each table that is dropped, or whose size has changed enough.
     pub(in crate::core::moves) fn expire<'a>(
         &mut self,
         size_of: impl Fn(TableId) -> Option<&'a TableSize>,
@@ -99,7 +102,7 @@ impl MoveHistory {
         });
     }
 
-    /// Whether a part of `range` would return to a master that has given that part away.
+    /// Whether the master `to` has given away any key hash of `range`.
     pub(in crate::core::moves) fn would_return(&self, to: ServerId, range: &TabletGrant) -> bool {
         planted::hook!(RANGES_RETURN => return false);
         let given = self.by_table.get(&range.table).and_then(|history| history.given.get(&to));

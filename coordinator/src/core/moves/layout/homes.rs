@@ -1,20 +1,25 @@
-//! Chooses the master of each kept table, its *home*, so that many tables use the whole cluster.
+//! Chooses the master of each kept table, its *home*, so that many kept tables use the whole cluster.
 //!
-//! A master's burden has three measures: bytes, operations and the number of tables. In each, its *level* is
-//! 1 if it has just its share. The cost of a layout is the sum of the squared levels, which is lowest when
-//! all are equal. A table changes its home if that lowers the cost by a margin.
+//! A master's *burden* has three measures: the bytes, the operations per second, and the number of its kept
+//! tables. In each measure, the master's *level* is its burden divided by its share, so a level of 1 is ideal. The
+//! cost of a layout is the weighted sum of the squared levels, which is lowest when all levels are equal. A table
+//! changes its home if that lowers the cost by more than [`LEVEL_TOLERANCE`] allows for.
 //!
-//! Say that three masters keep 8, 4 and 0 empty tables. Each table adds 0.25 to a level:
+//! Say that three equal masters keep 8, 4 and 0 empty tables. A share is 4 tables, so each table adds 0.25 to a
+//! level. Moving a table from the first master to the third gains in proportion to the gap between their levels,
+//! less the table's own 0.25 and the tolerance of 0.1:
 //!
 //! ```text
-//!  levels 2, 1, 0            a move from the first to the third gains 0.25 × (2 − 0 − 0.25 − 0.1)
-//!  levels 1.25, 1, 0.75      it gains 0.25 × (1.25 − 0.75 − 0.25 − 0.1)
-//!  levels 1, 1, 1            any move loses
+//!  tables    levels           gap − 0.25 − 0.1
+//!  8, 4, 0   2,    1, 0        1.65   a table moves
+//!  5, 4, 3   1.25, 1, 0.75     0.15   a table moves
+//!  4, 4, 4   1,    1, 1       −0.35   nothing moves
 //! ```
 //!
 //! # Invariants
-//! 1. A table begins with the master that has most of it. So the present layout wins ties.
-//! 2. A table that grows fast stays. Its move would hold up its spread, and could fill the target.
+//! 1. The search starts each table at the master that has most of it, preferring masters with room for the rest.
+//!    So the present layout wins ties.
+//! 2. A table that grows fast keeps its home. Moving it whole would delay its spread, and could fill the target.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,20 +34,21 @@ use crate::core::moves::thresholds::{
 };
 use crate::state::{grant, width};
 
-/// Bytes, operations a second, and tables.
+/// The bytes, the operations per second, and the number of tables, in this order.
 type Burden = [f64; MEASURES];
 const MEASURES: usize = 3;
 
-/// Tablets that belong on one master.
+/// Tablets that need one common home: a kept table, the tables that are kept together, or one tablet of a
+/// spread table that cannot be cut.
 #[derive(Debug)]
 struct HomeSeeker<'a> {
-    /// Each with its estimated bytes.
+    /// Each tablet with its estimated bytes.
     tablets: Vec<(&'a Tablet, u64)>,
     bytes: u64,
     burden: Burden,
-    /// Why they cannot move at present.
+    /// The reason, for operators, why the tablets cannot change their home at present.
     pinned: Option<&'static str>,
-    /// Their home's index among the masters.
+    /// The index of the chosen home in `Fills::masters`.
     home: usize,
 }
 
@@ -52,13 +58,15 @@ struct Levels {
     burdens: Vec<Burden>,
     shares: Vec<Burden>,
     mean_share: Burden,
-    /// The bytes that each master may still get.
+    /// What is left of each master's move budget.
     move_budget: Vec<u64>,
-    /// For each measure, the masters with headroom by the bits of their level, which sort as it does.
+    /// For each measure, the masters that have a move budget, sorted by level. A key is the level's bits and
+    /// the master's index. `f64` is not `Ord`, but the bits of non-negative floats sort as their values do.
     lowest: [BTreeSet<(u64, usize)>; MEASURES],
 }
 
-/// Plans the moves of the kept tables, and of single tablets of the `uncut` tables.
+/// Plans the moves of the kept tables. `uncut` has the spread tables that cannot be cut because the map is
+/// full. Each of their tablets is placed as if it were a kept table.
 pub(super) fn share_out(layout: &Layout<'_>, uncut: &[&PlannedTable<'_>], draft: &mut PlanDraft) {
     let groups = layout.kept_groups().into_iter().map(|tables| {
         tables
@@ -90,7 +98,8 @@ pub(super) fn share_out(layout: &Layout<'_>, uncut: &[&PlannedTable<'_>], draft:
 }
 
 impl<'a> HomeSeeker<'a> {
-    /// `None` if no master that stays has any of them. A drain or a recovery places those.
+    /// Returns `None` if all the tablets are on masters that are draining or absent. The drain or the
+    /// recovery chooses their master then.
     fn new(layout: &Layout<'_>, tablets: &[(&PlannedTable<'_>, &'a Tablet)]) -> Option<Self> {
         let mut holdings = BTreeMap::<usize, (u64, u128)>::new();
         let mut seeker =
@@ -129,7 +138,8 @@ impl<'a> HomeSeeker<'a> {
         }
         let goal = if by_owner.len() > 1 { MoveGoal::Gather } else { MoveGoal::Even };
         by_owner.retain(|owner, _| *owner != home.server && layout.index_of(*owner).is_some());
-        // Tables that are split are slow, and stay so while they grow. Their gathering does not wait.
+        // Gather a split table even if it grows fast or is not reported yet. A split table is slower, and
+        // waiting would leave it so for as long as it grows.
         let is_served = self.tablets.iter().all(|(tablet, _)| tablet.state == TabletState::Normal);
         if let Some(why) = self.pinned.filter(|_| goal == MoveGoal::Even || !is_served) {
             if !by_owner.is_empty() || levels.better_home(layout, self).is_some() {
@@ -161,7 +171,7 @@ impl Levels {
         let count = layout.fills.staying().count() as f64;
         let capacity: f64 = layout.fills.staying().map(|master| master.capacity as f64).sum();
         let bytes = all[0].max((MIN_KEPT_SHARE_TOLERANCES * layout.min_tolerance()) as f64 * count);
-        // Nothing says that a master with more memory has more time.
+        // All masters get the same share of the operations, because more memory does not imply more CPU time.
         let rate = (all[1] / count).max(HOT_RATE as f64);
         let fractions = masters.iter().map(|master| master.capacity as f64 / capacity);
         let mut levels = Self {
@@ -178,7 +188,7 @@ impl Levels {
         levels
     }
 
-    /// Changes a master's burden and headroom, and sorts it in again.
+    /// Changes a master's burden and move budget, and updates its place in `lowest`.
     fn change(&mut self, master: usize, change: impl FnOnce(&mut Burden, &mut u64)) {
         let shares = self.shares[master];
         let key =
@@ -193,7 +203,8 @@ impl Levels {
         }
     }
 
-    /// By how much the cost falls, beyond the margin, if `seeker` goes to the master `to`.
+    /// How much moving `seeker` to the master `to` lowers the cost, beyond the tolerance. In each measure,
+    /// the gain is the moved amount times the gap between the two levels halfway through the move.
     fn gain(&self, seeker: &HomeSeeker<'_>, to: usize) -> f64 {
         let from = seeker.home;
         let of_measure = |at: usize| {
@@ -207,7 +218,7 @@ impl Levels {
         (0..MEASURES).map(of_measure).sum()
     }
 
-    /// The master to which a move gains most, if any gains.
+    /// The candidate master with the highest gain for `seeker`. `None` if no allowed move gains anything.
     fn better_home(&self, layout: &Layout<'_>, seeker: &HomeSeeker<'_>) -> Option<usize> {
         let lowest = self.lowest.iter().flat_map(|lowest| lowest.iter().take(HOME_CANDIDATES));
         let possible = lowest

@@ -1,21 +1,24 @@
-//! Says where the tables should lie, and which moves take them there (`docs/design/placement.md`).
+//! Computes where the tables should lie, and the moves that take them there (`docs/design/placement.md`).
+//! `../mod.rs` defines the terms, and `../thresholds.rs` has an example.
 //!
-//! [`Layout::plan`] is a pure function of the tables' own sizes and loads, and of the masters' room:
+//! [`Layout::plan`] is a pure function of the tables' sizes and loads, the masters' memory, and the move history.
+//! It takes three steps:
 //!
 //! ```text
-//!  outgrown.rs   which kept tables must spread
-//!  parts.rs      each master's part of each spread table
-//!  homes.rs      the master of each kept table
+//!  parts.rs      plans the moves that give each master its share of each spread table
+//!  homes.rs      chooses the master of each kept table
+//!  outgrown.rs   finds the kept tables that must spread
 //! ```
 //!
-//! A *kept* table belongs on one master. Kept and spread tables are shared out independently, so neither
-//! undoes the other's moves.
+//! The shares of spread tables ignore the kept tables, and the choice of a kept table's master ignores how the
+//! spread tables are shared. So the first two steps do not undo each other's moves.
 //!
 //! # Invariants
-//! 1. A move must gain more than a margin. So the present layout wins ties, and the moves end.
-//! 2. No range returns to a master that has given it away (`history.rs`). So they end also if a range has
-//!    other bytes than its width suggests.
-//! 3. A plan takes about linear time in the tablets and the masters.
+//! 1. A move is planned only for a difference beyond a tolerance. So the present layout wins ties, and the
+//!    moves come to an end.
+//! 2. No range returns to a master that has given it away (`history.rs`). So the moves also end if a range holds
+//!    far more or fewer bytes than its width suggests.
+//! 3. The time for a plan is about linear in the number of tablets and masters.
 
 mod history;
 mod homes;
@@ -43,26 +46,27 @@ use crate::core::view::LeaderView;
 use crate::limits::RESERVED_TABLETS;
 use crate::state::TableRecord;
 
-/// The reason of a move that does not fit.
+/// The reason, for operators, why a move that fits no target waits.
 const NO_ROOM: &str = "no master has room for a move: add a server";
 
 /// A table as the planner sees it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PlannedTable<'a> {
     pub(super) id: TableId,
-    /// `None` if it was spread from its creation.
+    /// `None` if the table was created as a spread table.
     pub(super) placement: Option<Placement>,
-    /// Whether it belongs on one master with the other such tables.
+    /// Whether the table belongs on the same master as the other tables that are kept together.
     pub(super) is_together: bool,
-    /// Whether an operator wants that, also if balancing is off.
+    /// Whether an operator has run `table together` for it. Unlike `is_together`, this stays true while
+    /// balancing is off.
     pub(super) has_together_mark: bool,
-    /// If it evicts: the bytes to which it may grow.
+    /// If the table has an eviction policy: its quota in bytes, or `u64::MAX` without a quota.
     pub(super) cache_limit: Option<u64>,
     pub(super) tablets: &'a [Tablet],
-    /// Whether all of these are served. Otherwise none can move.
+    /// Whether all its tablets are served. Otherwise none of them can move.
     pub(super) is_served: bool,
     pub(super) size: &'a TableSize,
-    /// The operations a second that it has kept up lately.
+    /// The operations per second that the table has sustained lately.
     pub(super) rate: u64,
 }
 
@@ -71,25 +75,26 @@ impl PlannedTable<'_> {
         self.is_together || self.placement == Some(Placement::OneMaster)
     }
 
-    /// A new table weighs nothing until it is reported.
+    /// The table's size. A table that has not been reported yet counts as empty.
     fn bytes(&self) -> u64 {
         self.size.bytes.unwrap_or(0)
     }
 
-    /// The bytes of a part with `width` hashes, if the objects are spread evenly.
+    /// Estimates the bytes in `width` key hashes, assuming that the data is distributed evenly over the
+    /// hashes.
     fn bytes_in(&self, width: u128) -> u64 {
         ((u128::from(self.bytes()) * width) >> u64::BITS) as u64
     }
 }
 
-/// Why ranges move, in the order of urgency.
+/// Why ranges move. The most urgent goal comes first, and compares as the lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum MoveGoal {
     /// A table that is spreading gives a master its first part.
     Spread,
     /// A master that is nearly full gives parts of spread tables away.
     Relieve,
-    /// A kept table that is split returns to one master.
+    /// A kept table that lies on several masters, for example after a recovery, returns to one master.
     Gather,
     /// The masters get their shares.
     Even,
@@ -107,16 +112,19 @@ pub(super) struct PlannedMove {
 /// The difference between where the tables lie and where they should.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LayoutPlan {
-    /// Tables that begin or end their spread. The moves are outdated once that is decided.
+    /// Tables that begin or end their spread, and their new placement. The leader proposes this before any
+    /// move, because the new placement makes `moves` outdated.
     pub(super) placed: Option<(Vec<TableId>, Placement)>,
-    /// The most urgent first. Only moves that share no master can begin together.
+    /// The most urgent move comes first. Moves may share a master, so not all of them can begin together.
     pub(super) moves: Vec<PlannedMove>,
     /// Why a move with this goal is due, but not planned.
     pub(super) waits: BTreeMap<MoveGoal, &'static str>,
-    /// Whether a table that spreads is being filled.
+    /// Whether clients are filling a table that is spreading. Its moves then do not take turns with other
+    /// moves.
     pub(super) is_spread_urgent: bool,
-    /// The masters that writers could fill before their moves get a turn: the sources of a spread, and the sources that
-    /// are nearly full. Such a master slows inserts, and lets writers wait for room instead of refusing them.
+    /// The masters that writers could fill before their moves get a turn: the sources of a spread, and the
+    /// sources that are too full to have a move budget themselves. Such a master slows inserts down, and lets
+    /// writers wait for memory instead of refusing them (`core/growth.rs`).
     pub(super) pressed: BTreeSet<ServerId>,
 }
 
@@ -127,23 +135,25 @@ impl LayoutPlan {
     }
 }
 
-/// A plan while it is made. Tables share moves, because each move walks through its source's whole index.
+/// A plan under construction. Ranges of several tables with the same goal, source and target form one move,
+/// because each move has to walk through its source's whole index.
 #[derive(Debug, Default)]
 struct PlanDraft {
     /// The ranges and the bytes of each move, by goal, source and target.
     moves: BTreeMap<(MoveGoal, ServerId, ServerId), (Vec<TabletGrant>, u64)>,
     waits: BTreeMap<MoveGoal, &'static str>,
-    /// The tables that are spreading, and can get no further owner.
+    /// The tables whose spread is complete: every master has a part, or the table cannot be cut any further.
     spread: Vec<(TableId, SpreadCause)>,
 }
 
 impl PlanDraft {
-    /// The bytes that a move has so far.
+    /// The bytes that the draft has already assigned to this move.
     fn bytes_of(&self, key: (MoveGoal, ServerId, ServerId)) -> u64 {
         self.moves.get(&key).map_or(0, |(_, bytes)| *bytes)
     }
 
-    /// Adds ranges to a move, unless that has no place for them.
+    /// Adds ranges to a move, unless the move would exceed [`MAX_MOVED_RANGES`]. A later plan finds the
+    /// ranges that are left out.
     fn add(&mut self, key: (MoveGoal, ServerId, ServerId), ranges: &[TabletGrant], bytes: u64) {
         let (all, sum) = self.moves.entry(key).or_default();
         if all.is_empty() || all.len() + ranges.len() <= MAX_MOVED_RANGES {
@@ -152,20 +162,21 @@ impl PlanDraft {
         }
     }
 
-    /// Whether a move with a goal up to `last_goal` takes data from this master.
+    /// Whether this master is the source of a move whose goal is `last_goal` or more urgent.
     fn has_source(&self, master: ServerId, last_goal: MoveGoal) -> bool {
         self.moves.keys().any(|(goal, from, _)| *from == master && *goal <= last_goal)
     }
 }
 
-/// All that a plan depends on.
+/// All inputs of a plan.
 #[derive(Debug)]
 pub(super) struct Layout<'a> {
     pub(super) now: Micros,
     pub(super) fills: &'a Fills,
     pub(super) tables: Vec<PlannedTable<'a>>,
     pub(super) history: &'a MoveHistory,
-    /// Whether no move is changing the masters' room, and their reports are from after the last one.
+    /// Whether `fills` is up to date: no move is under way, and every master has reported since its last
+    /// move.
     pub(super) is_fresh: bool,
     /// The least urgent goal for which the leader begins moves at present.
     pub(super) last_goal: MoveGoal,
@@ -229,7 +240,8 @@ impl<'a> Layout<'a> {
         });
         let planned = |((goal, from, to), (ranges, _))| PlannedMove { goal, from, to, ranges };
         let mut moves = Vec::from_iter(draft.moves.into_iter().map(planned));
-        // The fullest source is the first to refuse writes, and the others may need it as a target.
+        // Within a goal, the fullest source goes first. It is the first to refuse writes, and other moves may
+        // need it as their target.
         moves.sort_by_key(|it| {
             (it.goal, self.index_of(it.from).map(|at| self.fills.masters[at].free))
         });
@@ -242,7 +254,8 @@ impl<'a> Layout<'a> {
         LayoutPlan { placed, moves, waits: draft.waits, is_spread_urgent, pressed }
     }
 
-    /// Whether the leader means to begin a move, and the source's writers must not outrun that move.
+    /// Whether this move makes its source [pressed](LayoutPlan::pressed). A move beyond `last_goal` does not,
+    /// because the leader will not begin it.
     fn is_pressing(&self, planned: &PlannedMove) -> bool {
         let source = self.index_of(planned.from).map(|at| &self.fills.masters[at]);
         let is_too_full_for_moves = source.is_some_and(|source| source.move_budget() == 0);
@@ -255,7 +268,7 @@ impl<'a> Layout<'a> {
         self.fills.masters.binary_search_by_key(&server, |master| master.server).ok()
     }
 
-    /// The bytes by which a few large objects can make masters differ.
+    /// The smallest tolerance in bytes: the difference between masters that a few large objects can cause.
     fn min_tolerance(&self) -> u64 {
         MIN_TOLERANCE_BYTES.min(self.segment_size.into()).max(1)
     }
@@ -264,7 +277,8 @@ impl<'a> Layout<'a> {
         table.size.growth(self.now)
     }
 
-    /// The kept tables, in groups that each belong on one master.
+    /// The kept tables in groups, each of which belongs on one master. The tables that are kept together form
+    /// one group, and every other kept table is a group of its own.
     fn kept_groups(&self) -> Vec<Vec<&PlannedTable<'_>>> {
         let kept = self.tables.iter().filter(|table| table.is_kept());
         let (together, alone): (Vec<_>, Vec<_>) = kept.partition(|table| table.is_together);

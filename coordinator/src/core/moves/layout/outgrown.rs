@@ -1,12 +1,20 @@
-//! Finds the kept tables that must spread for the sake of memory, while there is still room to move them.
+//! Finds the kept tables that must spread because of memory, while there is still room to move them. `load.rs`
+//! finds those that must spread because of load. A kept table spreads in four cases:
 //!
-//! *Large* kept tables may take a quarter of what the other tables leave free. The other three quarters take
-//! the writes that arrive while they spread, and the parts that come from other masters. Small tables have no
-//! such limit, because moving them whole keeps the masters even.
+//! ```text
+//!  large_caches            It evicts, and its quota would let it outgrow one master.
+//!  too_large               It is too large for an average master, alone or with the other large kept tables.
+//!  filling_their_masters   Writes are about to fill the master on which it lies.
+//!  last_in_tight_memory    Memory is tight on every master, so a later spread might find no room.
+//! ```
+//!
+//! *Large* kept tables may take a quarter of the memory that the other tables leave free. Say that three masters
+//! have 1,024 MiB each, and spread tables take 672 MiB in all. That leaves 800 MiB per master, so a kept table
+//! spreads above 200 MiB. Small tables have no such limit, because moving them whole keeps the masters even.
 //!
 //! # Invariants
-//! 1. A spread is never undone, so it does not depend on where tables lie at the moment, nor on which
-//!    masters are away. The exception is a master that writes are about to fill.
+//! 1. A spread is never undone. So the decision does not depend on temporary facts: on which master a table lies,
+//!    or which masters are absent. The exception is a master that writes are about to fill.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,25 +27,25 @@ use crate::core::moves::thresholds::{
     KEPT_FRAMES_DIVISOR, KEPT_LIMIT_DIVISOR, LARGE_TABLE_DIVISOR,
 };
 
-/// Kept tables that lie on one master, and count as one.
+/// One kept table, or all tables that are kept together. The limits apply to a group's total.
 #[derive(Clone, Copy, Debug)]
 struct KeptGroup {
     bytes: u64,
-    /// The table that spreads first.
+    /// The group's largest table. Only this table spreads if the group exceeds a limit.
     largest: TableId,
     owner: ServerId,
     growth: Growth,
 }
 
-/// The limits of a cluster in which all masters are present.
+/// The limits of kept tables, computed as if all absent masters were present.
 #[derive(Debug)]
 struct SizeLimits {
     masters: u64,
-    /// The bytes that no table takes.
+    /// The bytes of the whole cluster that no table takes.
     free: u64,
     /// The bytes up to which a table is small.
     small: u64,
-    /// The limit that the backups set for each master.
+    /// The bytes of large kept tables that the backups' frames allow on one master.
     of_frames: u64,
 }
 
@@ -54,7 +62,7 @@ impl SizeLimits {
         Self { masters, free: capacity.saturating_sub(taken), small, of_frames }
     }
 
-    /// The bytes that large tables may have on one master, if they have `bytes` in the whole cluster.
+    /// The bytes that large kept tables may take on one master, if they take `bytes` in the whole cluster.
     fn on_each_master(&self, bytes: u64) -> u64 {
         let free = self.free.saturating_add(bytes) / self.masters;
         (free / KEPT_LIMIT_DIVISOR).min(self.of_frames).max(self.small)
@@ -65,7 +73,8 @@ fn sum(bytes: impl Iterator<Item = u64>) -> u64 {
     bytes.fold(0, u64::saturating_add)
 }
 
-/// Kept tables that must spread, and why.
+/// The kept tables that must spread, and why. A plan has only one cause, so tables with another cause wait
+/// for a later plan.
 pub(super) fn tables_to_spread(
     layout: &Layout<'_>,
     draft: &PlanDraft,
@@ -93,7 +102,8 @@ pub(super) fn tables_to_spread(
     by_cause.into_iter().find(|(tables, _)| !tables.is_empty())
 }
 
-/// The largest of the `large` tables, until the others fit alone and all together.
+/// Chooses from the `large` groups, which are sorted with the largest first, until the remaining groups fit.
+/// They fit if neither the largest of them nor their mean per master exceeds the limit.
 fn too_large(large: &[KeptGroup], limits: &SizeLimits) -> BTreeSet<TableId> {
     let mut kept = sum(large.iter().map(|group| group.bytes));
     let exceeding = large.iter().take_while(|group| {
@@ -105,8 +115,8 @@ fn too_large(large: &[KeptGroup], limits: &SizeLimits) -> BTreeSet<TableId> {
     exceeding.map(|group| group.largest).collect()
 }
 
-/// The large tables on masters whose memory would run out before whole tables have moved away. On a small
-/// master, a table can be large that is small for the cluster. The largest of `all` comes first.
+/// The large tables whose master could run out of memory before balancing moves whole tables away. A table
+/// also counts as large here if it is large only for its own small master. `all` has the largest group first.
 fn filling_their_masters(
     layout: &Layout<'_>,
     draft: &PlanDraft,
@@ -128,6 +138,9 @@ fn filling_their_masters(
         let Some(groups) = by_owner.get(&master.server) else { continue };
         let fast = || groups.iter().filter(|group| group.growth == Growth::Fast);
         let bytes = sum(fast().map(|group| group.bytes));
+        // Fast-growing tables spread when they take a quarter of what the master's other data leaves free.
+        // With slow growth, the largest table spreads only if the master has no move budget left, and no
+        // planned move takes data from it.
         if bytes > limits.of_frames.min(master.free.saturating_add(bytes) / KEPT_LIMIT_DIVISOR) {
             tables.extend(fast().map(|group| group.largest));
         } else if layout.is_fresh
@@ -140,16 +153,16 @@ fn filling_their_masters(
     tables
 }
 
-/// The kept tables that evict, and that no quota keeps small. A master evicts without waiting for a
-/// move, so such a table must not begin to spread only when it is large.
+/// The kept tables that evict, and whose quota is absent or too large for one master. A master that runs out
+/// of memory evicts keys without waiting for a move. So such a table must spread before it is large.
 fn large_caches(layout: &Layout<'_>, limits: &SizeLimits) -> Vec<TableId> {
     let is_large =
         |table: &&PlannedTable<'_>| table.cache_limit > Some(limits.on_each_master(table.bytes()));
     unmarked(layout).filter(is_large).map(|table| table.id).collect()
 }
 
-/// The kept tables of a cluster whose memory gets tight, if they are cheap to move. One that began to grow
-/// later could use only its own master.
+/// All kept tables, if every master's memory is tight and the tables are small enough to move. This is their
+/// last chance to spread: a table that began to grow later could use only its own master's memory.
 fn last_in_tight_memory(layout: &Layout<'_>) -> Vec<TableId> {
     let masters = &layout.fills.masters;
     let is_tight = masters.iter().all(|it| it.is_tight()) && layout.fills.is_whole_cluster_tight();
@@ -165,7 +178,7 @@ fn last_in_tight_memory(layout: &Layout<'_>) -> Vec<TableId> {
     }
 }
 
-/// The kept tables that no operator wants together.
+/// The kept tables, except those that an operator has marked with `table together`.
 fn unmarked<'a>(layout: &'a Layout<'a>) -> impl Iterator<Item = &'a PlannedTable<'a>> {
     layout.tables.iter().filter(|table| table.is_kept() && !table.has_together_mark)
 }

@@ -1,24 +1,30 @@
 //! Gives each master its share of each spread table.
 //!
-//! Masters differ in memory, so equal parts would fill the small ones first. With a table of 400 MiB:
+//! Masters may differ in memory, and equal parts would fill the small masters first. So the shares are in
+//! proportion to the fillable bytes. For a table of 400 MiB:
 //!
 //! ```text
 //! master   fillable   part   share   tolerance
-//! 1         400 MiB    200     100       5     100 too much
-//! 2         400 MiB    100     100       5     even
-//! 3         800 MiB    100     200      10     100 too little
+//! 1         400 MiB    200     100           5     100 too much
+//! 2         400 MiB    100     100           5     even
+//! 3         800 MiB    100     200          10     100 too little
 //! ```
 //!
-//! The next move takes half of the first master's hashes to the third.
+//! The planner pairs the master with the largest excess and the master with the largest deficit. Here, the next
+//! move takes half of master 1's key hashes to master 3.
 //!
-//! The parts of a large table are measured in bytes. Those of a small one are measured in key hashes, because
-//! a few objects would decide its bytes, and its load follows the hashes. So are those of a table that is
-//! spreading, whose bytes of today say nothing about the writes to come.
+//! The parts of a large table are compared in bytes. Two kinds of table are compared by width instead:
+//! - A small table, because a few objects would decide its bytes, while its load follows the key hashes.
+//! - A table that is spreading, because its present bytes say nothing about the writes to come.
+//!
+//! A nearly full master also gives ranges away if its parts are even, because kept tables or indexes may have
+//! filled it. That is called *relief*.
 //!
 //! # Invariants
-//! 1. Each step follows from the tablet map, so a new leader or a crash does not start a spread again.
-//! 2. A master keeps some hashes of each table, and a move takes at least a fixed part of a share. So even a
-//!    table with all its bytes under one hash comes to rest after few moves.
+//! 1. Each step of a spread follows from the tablet map. So after a crash or a change of leader, the spread
+//!    continues where it was.
+//! 2. Evening out leaves a source some key hashes of each table, and each move has a minimum width. So the moves
+//!    end even for a table that has all its bytes under one key hash.
 
 use std::cmp::Reverse;
 
@@ -38,31 +44,32 @@ use crate::core::moves::thresholds::{
 use crate::limits::MAX_OPEN_MOVES;
 use crate::state::{grant, width};
 
-/// The reason why a table lacks an owner, while other masters have room.
+/// The reason, for operators, why one master gets no part of a table while other masters have room.
 const TOO_FULL_FOR_PART: &str =
     "a master is too full to take its part of a table: remove some of its data, or raise its --ram";
-/// The reason of a relief that the trails bar.
+/// The reason, for operators, why a nearly full master is not relieved: the move history forbids every move.
 pub(super) const RELIEF_WOULD_RETURN: &str = "a master is nearly full, and the masters with room have given its \
      ranges away before, as they hold much under few keys: add a server, or use `ramkeep move`";
 
-/// What is made even among the parts of a table.
+/// What the planner compares to even out the parts of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PartMeasure {
     Bytes,
     Hashes,
-    /// Hashes, but only masters that have none get some.
+    /// Like `Hashes`, but only masters without a part are targets.
     FirstParts,
 }
 
-/// One master's part of a table, in the unit by which that table is measured.
+/// One master's part of a table. `amount`, `excess` and `tolerance` are in bytes or in key hashes, depending
+/// on the table's [`PartMeasure`].
 #[derive(Clone, Copy, Debug)]
 struct MeasuredPart<'a> {
     master: &'a MasterFill,
     width: f64,
-    /// Its share of the table's hashes.
+    /// The master's share of the table's key hashes.
     due_width: f64,
     amount: f64,
-    /// What it has above its share, or below if negative.
+    /// The amount above the master's share. It is negative if the master has too little.
     excess: f64,
     tolerance: f64,
 }
@@ -70,15 +77,15 @@ struct MeasuredPart<'a> {
 struct PartPlanner<'a> {
     layout: &'a Layout<'a>,
     draft: &'a mut PlanDraft,
-    /// The masters that stay, the best target first.
+    /// The masters that are not draining, with the best target first.
     targets: Vec<&'a MasterFill>,
-    /// The bytes that moves may fill on all of those that have headroom.
+    /// The total fillable bytes of the targets that have a move budget.
     fillable: f64,
     spare_tablets: usize,
 }
 
-/// Plans the moves of all tables that are not kept. Returns those that lack an owner and cannot be cut,
-/// because the map is full.
+/// Plans the moves of all tables that are not kept. Returns the tables that some master has no part of, and
+/// that cannot be cut because the map is full. `homes.rs` moves whole tablets of those tables.
 pub(super) fn share_out<'a>(
     layout: &'a Layout<'a>,
     draft: &mut PlanDraft,
@@ -102,7 +109,8 @@ pub(super) fn share_out<'a>(
                 planner.draft.spread.push((table.id, cause));
             }
             Some(_) => {
-                // The masters that lack a part may be full for long. The other parts get even meanwhile.
+                // If no master without a part can take one, those masters are probably full, and may stay
+                // full for long. Even out the other masters' parts meanwhile.
                 if !planner.pair(table, MoveGoal::Spread, PartMeasure::FirstParts) {
                     planner.note_full_masters(table, MoveGoal::Spread);
                     planner.even_out(table);
@@ -129,7 +137,8 @@ fn spreading(table: &PlannedTable<'_>) -> Option<SpreadCause> {
     }
 }
 
-/// What an operator has moved stays, unless its bytes are uneven.
+/// Whether an operator has moved ranges of this table by hand. The planner then leaves its ranges where they
+/// are, unless the bytes are uneven.
 fn is_moved(table: &PlannedTable<'_>) -> bool {
     table.placement == Some(Placement::Spread(SpreadCause::Moved))
 }
@@ -140,7 +149,7 @@ impl<'a> PartPlanner<'a> {
         share >= LARGE_PART_TOLERANCES * self.layout.min_tolerance()
     }
 
-    /// The spare tablets that a table must leave to others.
+    /// The number of spare tablets that this table's cuts must leave for other tables.
     fn reserved_from(&self, table: &PlannedTable<'_>) -> usize {
         if self.is_large(table) || spreading(table).is_some() {
             0
@@ -149,14 +158,14 @@ impl<'a> PartPlanner<'a> {
         }
     }
 
-    /// The targets that have nothing of a table.
+    /// The targets that have no part of this table.
     fn without_part(&self, table: &PlannedTable<'_>) -> impl Iterator<Item = &'a MasterFill> {
         self.targets.iter().copied().filter(|master| !table.size.parts.contains_key(&master.server))
     }
 
-    /// Gives the reason if a master lacks a part of a table, and is too full to get one.
+    /// Records a reason for operators if a master has no part of this table, and is too full to get one.
     fn note_full_masters(&mut self, table: &PlannedTable<'_>, goal: MoveGoal) {
-        // The full masters are the last targets.
+        // `targets` is sorted so that the masters without a move budget come last.
         let mut full = self.targets.iter().rev().take_while(|master| master.move_budget() == 0);
         if !is_moved(table) && full.any(|master| !table.size.parts.contains_key(&master.server)) {
             self.draft
@@ -165,7 +174,8 @@ impl<'a> PartPlanner<'a> {
         }
     }
 
-    /// The parts of a table's owners, and of the first masters that have none. The fullest comes first.
+    /// Measures the parts of a table's owners, and adds empty parts for the best targets that have none. The
+    /// part with the largest excess comes first.
     fn measure(&self, table: &PlannedTable<'_>, in_bytes: bool) -> Vec<MeasuredPart<'a>> {
         let masters = &self.layout.fills.masters;
         let owners = table.size.parts.iter().filter_map(|(server, part)| {
@@ -176,7 +186,8 @@ impl<'a> PartPlanner<'a> {
         let mut parts = Vec::from_iter(owners);
         let (all_width, all) =
             parts.iter().fold((0.0, 0.0), |sum, it| (sum.0 + it.1, sum.1 + it.2));
-        // A full master without a part may stay so for long, and the others share the table meanwhile.
+        // The shares leave out a full master that has no part, because it may stay full for long. A full
+        // master that has a part keeps its share.
         let full_owners =
             parts.iter().map(|it| it.0).filter(|it| !it.drains && it.move_budget() == 0);
         let fillable =
@@ -214,12 +225,15 @@ impl<'a> PartPlanner<'a> {
         if in_bytes && table.size.parts.values().any(|part| part.bytes.is_none()) {
             self.draft.waits.insert(goal, "the masters have not reported their new sizes yet");
         } else if !self.pair(table, goal, measure) && in_bytes && !is_moved(table) {
-            // If one hash has most of the bytes, only its master has too many, and that has nothing to give.
+            // Evening out the bytes has planned no move, but a master may still lack a part. That happens if
+            // one key hash holds most of the bytes: only its master has an excess, and that master has no
+            // hashes to spare. So give the first parts by width.
             self.pair(table, goal, PartMeasure::FirstParts);
         }
     }
 
-    /// Pairs the masters with too much of a table with those that have too little. Returns whether any gives.
+    /// Pairs the masters that have too much of a table with the masters that have too little, and plans a
+    /// move for each pair. Returns whether it has planned any move.
     fn pair(&mut self, table: &PlannedTable<'_>, goal: MoveGoal, measure: PartMeasure) -> bool {
         let adds_owners_only = measure == PartMeasure::FirstParts;
         let parts = self.measure(table, measure == PartMeasure::Bytes);
@@ -239,7 +253,8 @@ impl<'a> PartPlanner<'a> {
                 let is_over = source.excess > source.tolerance;
                 let is_under =
                     -target.excess > target.tolerance || (target.width == 0.0 && !is_moved(table));
-                // The best partner of either master may be taken, so both must need a further move.
+                // The first move is due if either master is beyond its tolerance. A further move needs both
+                // to be, because an earlier pair may have taken the best partner of either master.
                 let is_due = if is_first { is_over || is_under } else { is_over && is_under };
                 is_due && target.excess < 0.0 && self.give(table, goal, source, target, tablets)
             });
@@ -251,7 +266,8 @@ impl<'a> PartPlanner<'a> {
         tablets > table.tablets.len()
     }
 
-    /// Plans the move that brings two parts of a table with so many `tablets` nearer to their shares.
+    /// Plans the move that brings two parts nearer to their shares. Returns whether it has planned one.
+    /// `tablets` is the table's number of tablets, including the cuts that are already planned.
     fn give(
         &mut self,
         table: &PlannedTable<'_>,
@@ -270,7 +286,8 @@ impl<'a> PartPlanner<'a> {
         let from = source.master;
         let to = target.master;
         let free_fraction = |master: &MasterFill| master.free as f64 / master.capacity as f64;
-        // Other data may fill the target, and the move would undo its relief.
+        // Give nothing more to a target whose memory is tight and fuller than the source's. Other data has
+        // filled that target, and this move could undo its relief.
         let is_fuller =
             to.is_tight() && free_fraction(to) < free_fraction(from) && target.width > 0.0;
         if wanted < least || is_fuller {
@@ -287,8 +304,9 @@ impl<'a> PartPlanner<'a> {
         self.add_ranges(table, goal, from, to.server, fitting as u128, tablets) > 0
     }
 
-    /// Adds about `wanted` hashes to a move: the source's narrowest tablets, and then the end of one more.
-    /// Returns their bytes, and at least 1 if there are any.
+    /// Adds about `wanted` key hashes to a move. It takes whole tablets first, beginning with the source's
+    /// narrowest, and then cuts the rest off the end of one more tablet. Returns the estimated bytes, which
+    /// are 0 only if it has added no range.
     fn add_ranges(
         &mut self,
         table: &PlannedTable<'_>,
@@ -331,14 +349,16 @@ impl<'a> PartPlanner<'a> {
         table.bytes_in(taken).max(1)
     }
 
-    /// Moves parts from nearly full masters to those with the most room, whatever has filled them.
+    /// Moves ranges of spread tables from nearly full masters to the masters with the most free memory. It
+    /// does not matter which data has filled the source.
     fn relieve_full_masters(&mut self, spread: &[&PlannedTable<'_>]) {
         let mut roomy = self.targets.clone();
         roomy.retain(|master| master.move_budget() > 0);
         roomy.truncate(MAX_OPEN_MOVES);
         let full = self.layout.fills.staying().filter(|master| master.free < relief_of(master));
         for from in full.take(MAX_OPEN_MOVES) {
-            // The target goes to the back, so that the moves of several full masters can run side by side.
+            // A chosen target goes to the back of the list. So several full masters get different targets,
+            // and their moves can run in the same round.
             if let Some(at) = roomy.iter().position(|to| self.relieve(from, to, spread)) {
                 roomy[at..].rotate_left(1);
             } else if roomy.iter().any(|to| self.is_relief_barred(from, to, spread)) {
@@ -368,7 +388,8 @@ impl<'a> PartPlanner<'a> {
         left < most
     }
 
-    /// Whether a nearly full master has a part to spare, which the target has given away.
+    /// Whether the move history prevents a relief: `from` could spare a range, but `to` has given that range
+    /// away.
     fn is_relief_barred(
         &self,
         from: &MasterFill,
@@ -382,15 +403,16 @@ impl<'a> PartPlanner<'a> {
     }
 }
 
-/// The bytes that a nearly full master gives away in one move.
+/// The free bytes below which a master is nearly full. It is also the most that one relief moves.
 fn relief_of(master: &MasterFill) -> u64 {
     master.taken.saturating_add(master.free) / NEARLY_FULL_DIVISOR
 }
 
-/// The bytes of a table that a nearly full master can give away, up to `most`.
+/// The bytes of a table that a nearly full master can give away: half of its part, but no more than `most`.
 fn spare_part(from: &MasterFill, table: &PlannedTable<'_>, most: u64) -> Option<u64> {
     let part = table.size.parts.get(&from.server)?;
     let bytes = most.min(table.bytes_in(part.width) / 2);
-    // Less would not be worth a move, and ever smaller ones would follow.
+    // Less than a sixteenth of a full relief is not worth a move. Without this minimum, ever smaller moves
+    // would follow.
     (bytes > relief_of(from) / NEARLY_FULL_DIVISOR).then_some(bytes)
 }

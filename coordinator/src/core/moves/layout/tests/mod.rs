@@ -1,4 +1,4 @@
-//! The planner alone, on a model whose moves succeed at once.
+//! Tests of the planner alone, on a model in which every move succeeds at once.
 
 mod model;
 
@@ -373,7 +373,7 @@ planted::caught! {
     crate::mutants::SPREAD_LOSES_OWNERS => small_tables_are_shared_out_by_number_and_a_small_spread_one_regains_its_owners,
 }
 
-/// A cluster that is at most half full. Its tables have sizes of all magnitudes, and some have lumps.
+/// A random cluster that is at most half full. Its tables have sizes of all magnitudes, and some have lumps.
 fn drawn_cluster(seed: u64, masters: usize, tables: usize) -> (ModelCluster, fastrand::Rng) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let kinds = rng.u64(1..=4);
@@ -395,7 +395,7 @@ fn drawn_cluster(seed: u64, masters: usize, tables: usize) -> (ModelCluster, fas
     (cluster, rng)
 }
 
-/// Rules 1 to 4 of docs/design/placement.md, through some crashes and restarts.
+/// Checks rules 1 to 4 of docs/design/placement.md on a random cluster, through some crashes and restarts.
 fn check_rules(seed: u64, masters: usize, tables: usize) {
     let (mut cluster, mut rng) = drawn_cluster(seed, masters, tables);
     let settle = |cluster: &mut ModelCluster| {
@@ -448,7 +448,8 @@ fn the_largest_layouts_come_to_rest_are_shared_out_and_outlast_crashes() {
     }
 }
 
-/// Quadratic work would take 256 times as long, so no busy machine blurs the result.
+/// Quadratic work would take 256 times as long. That is so far above the bound that a busy machine cannot
+/// blur the result.
 #[test]
 #[ignore = "slow"]
 fn a_plan_for_sixteen_times_the_cluster_takes_about_sixteen_times_as_long() {

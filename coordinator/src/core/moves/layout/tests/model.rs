@@ -1,4 +1,5 @@
-//! Masters and tables whose ranges may hold other bytes than their width suggests.
+//! A model of a cluster, for tests of the planner. A table can have *lumps*, which are many bytes under one key
+//! hash, so a range may hold far more bytes than its width suggests.
 
 use ramkeep_wire::coordinator::TabletState;
 use ramkeep_wire::limits::MAX_TABLETS;
@@ -21,6 +22,7 @@ pub(super) const ONE_MASTER: Option<Placement> = Some(Placement::OneMaster);
 #[derive(Debug)]
 pub(super) struct ModelMaster {
     capacity: u64,
+    /// Memory that is taken, but belongs to no table.
     pub(super) overhead: u64,
     is_absent: bool,
 }
@@ -31,7 +33,7 @@ pub(super) struct ModelTable {
     pub(super) tablets: Vec<Tablet>,
     /// The bytes that are spread evenly over the hashes.
     pub(super) bytes: u64,
-    /// Further bytes, each under one hash.
+    /// Further bytes, as pairs of a key hash and the bytes under that hash.
     pub(super) lumps: Vec<(u64, u64)>,
     pub(super) rate: u64,
     pub(super) growth: Growth,
@@ -133,7 +135,8 @@ impl ModelCluster {
         self.history = MoveHistory::default();
     }
 
-    /// Kept tables take turns among the masters, and spread ones begin with equal parts.
+    /// Creates a table, and returns its index. Kept tables go to the masters in turn, and spread tables begin
+    /// with equal parts.
     pub(super) fn create(&mut self, placement: Option<Placement>, bytes: u64) -> usize {
         let id = self.tables.len();
         let count = self.masters.len();
@@ -226,7 +229,8 @@ impl ModelCluster {
         self.with_layout(|layout| layout.plan())
     }
 
-    /// Follows the plans until they rest, in rounds whose moves share no master. Returns the number of moves.
+    /// Carries out plans until no move is left, in rounds whose moves share no master. Returns the number of
+    /// moves.
     pub(super) fn settle(&mut self) -> usize {
         self.moves_until_rest().len()
     }
@@ -282,7 +286,7 @@ impl ModelCluster {
         let of_share = |owner: ServerId| {
             parts[&owner].width as f64 / 2_f64.powi(64) / fraction(owner.0 as usize)
         };
-        // A master that has given a little too much away does not get it back.
+        // A master that has given a little too much away cannot get it back, because of the move history.
         let is_barred = parts.keys().any(|&lacking| {
             let mut spare = table.tablets.iter().filter(|it| of_share(it.owner) > 1.001).peekable();
             of_share(lacking) < 1.0
@@ -291,7 +295,7 @@ impl ModelCluster {
         });
         for &owner in parts.keys() {
             let share = table.bytes as f64 * fraction(owner.0 as usize);
-            // Each is a little wider than the planner's, because widths are rounded.
+            // These tolerances are a little wider than the planner's, because widths are rounded.
             let tolerance = match table.bytes < 8 * MIB * self.masters.len() as u64 {
                 true => 0.126,
                 false => (2.01 * MIB as f64 / share).clamp(0.051, 1.0),
