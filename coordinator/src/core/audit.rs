@@ -12,6 +12,7 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, MAX_RENAMED, Refused, Request};
 use ramkeep_wire::indexes::{SortedBy, dotted};
+use ramkeep_wire::plural::count;
 
 use crate::state::State;
 
@@ -92,7 +93,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
         Request::HoldCrashes => "declare no crashes while the cluster stops".to_owned(),
         Request::BeginMove { ranges, from, to } => {
-            format!("move {} ranges from server {from} to server {to}", ranges.len())
+            format!("move {} from server {from} to server {to}", count(ranges.len(), "range"))
         }
         Request::SetDraining { server, drains: true } => format!("drain server {server}"),
         Request::SetDraining { server, .. } => format!("undrain server {server}"),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Heartbeat;
 use ramkeep_wire::copies::{CopyCount, DrainObstacle, Redundancy};
-use ramkeep_wire::{ListVersion, Micros, ServerId};
+use ramkeep_wire::{ListVersion, Micros, ServerId, plural};
 
 use crate::limits::COPIES_HEARTBEATS;
 use crate::state::State;
@@ -115,7 +115,8 @@ impl CopyCounts {
         let replicas = state.settings()?.replicas;
         let why = match obstacle {
             DrainObstacle::TooFewBackups => {
-                format!("fewer than {replicas} other servers with backups would be left")
+                let needed = plural::count(replicas, "other server");
+                format!("fewer than {needed} with a backup would be left")
             }
             DrainObstacle::Frames(server) => {
                 format!("no other backup can take them, and server {server} is short of frames")

@@ -23,7 +23,7 @@ use ramkeep_wire::coordinator::{MappedTable, Refused, Tablet, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
 use ramkeep_wire::moves::{Balancing, MAX_MOVED_RANGES, Move, MoveReport, MoveStage};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{LogPosition, MoveId, ServerId, TableId};
+use ramkeep_wire::{LogPosition, MoveId, ServerId, TableId, plural};
 use serde::{Deserialize, Serialize};
 
 use super::earlier::DoubtedMoves;
@@ -257,8 +257,8 @@ impl Moves {
         let others = backups - usize::from(roles.iter().any(|role| role.master && role.backup));
         if others < replicas.into() {
             return Err(invalid(format!(
-                "a master needs {replicas} other servers as backups, and {others} would be left: add \
-                 a server first"
+                "a master needs {} with a backup, and {others} would be left: add a server first",
+                plural::count(replicas, "other server")
             )));
         }
         Ok(())

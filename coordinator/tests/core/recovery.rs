@@ -189,7 +189,7 @@ fn a_recovery_that_waits_for_frames_says_for_whom() {
     let waits = reports.iter().filter(|r| r.phase.contains("waiting for the recovery"));
     let waits: Vec<_> = waits.collect();
     assert!(waits.len() == 1 && !waits[0].stuck, "{reports:?}");
-    let lacks = |r: &&RecoveryReport| r.stuck && r.phase.contains("there are 1: start 1 more");
+    let lacks = |r: &&RecoveryReport| r.stuck && r.phase.contains("has only 1: start 1 more");
     assert_eq!(reports.iter().filter(lacks).count(), 1, "{reports:?}");
 }
 

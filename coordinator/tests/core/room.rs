@@ -83,7 +83,8 @@ pub(crate) fn a_recovery_master_that_lacks_frames_for_a_while_gives_its_part_to_
     world.run(1_500);
     assert_eq!(planned(&world), Some(first), "it may be for a moment");
     let report = world.reports().remove(0);
-    let lacks = format!("server {first} needs free frames on 2 other servers, and 1 have some");
+    let lacks =
+        format!("server {first} needs free frames on 2 other servers, but finds them on only 1");
     assert!(report.stuck && report.phase.contains(&lacks), "{report:?}");
     let shortages = world.status().shortages;
     assert!(

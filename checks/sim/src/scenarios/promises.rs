@@ -317,7 +317,7 @@ pub(super) fn drain_says_that_it_lacks_backups(lines: Lines) -> Played {
     stage.destroy(&[stage.backups[0]]);
     stage.serves_again(objects)?;
     stage.pass(4_000);
-    stage.waits_for("fewer than 2 other servers with backups")?;
+    stage.waits_for("fewer than 2 other servers with a backup")?;
     stage.add_servers(&servers_in("e"))?;
     stage.until_drained(draining)?;
     stage.pass(200);
@@ -335,7 +335,7 @@ pub(super) fn drained_backup_stands_in_for_one_whose_disk_fails(lines: Lines) ->
     stage.write("x", "new")?;
     stage.pass(4_000);
     stage.write("x", "newer")?;
-    stage.waits_for("fewer than 2 other servers with backups")
+    stage.waits_for("fewer than 2 other servers with a backup")
 }
 
 pub(super) fn drain_says_that_it_lacks_frames(lines: Lines) -> Played {

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{FailingLink, MAX_PROBED, Roles};
+use ramkeep_wire::plural;
 
 use crate::core::checkups::DiskFault;
 
@@ -39,7 +40,7 @@ pub(in crate::core) enum Unfitness {
     LockedKeys(ServerId),
     #[error("its link with server {0} fails")]
     Link(ServerId),
-    #[error("{0} other servers cannot reach it")]
+    #[error("{} cannot reach it", plural::count(.0, "other server"))]
     Unreachable(usize),
     #[error("it reaches too few backups")]
     FewBackups,

@@ -25,7 +25,7 @@
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::copies::COLD_START_WAIT;
 use ramkeep_wire::order::Estimate;
-use ramkeep_wire::{ServerId, TableId};
+use ramkeep_wire::{ServerId, TableId, plural};
 
 use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Candidate, LostTable, Share};
@@ -284,8 +284,9 @@ fn last_size(
 /// Why a log that `takes` this much memory is not replayed, while the `masters` have so much `free`.
 fn no_memory(view: &RecoveryView<'_>, takes: u64, masters: usize, free: u64) -> String {
     format!(
-        "its tablets take {} of memory, and {masters} masters have room for {}: another server is needed{}",
+        "its tablets take {} of memory, but {} room for {}: start another server{}",
         size(takes),
+        plural::count_with(masters, "master has", "masters have"),
         size(free),
         view.memory_advice(&view.state.eligible_masters())
     )
@@ -297,7 +298,7 @@ fn no_master(view: &RecoveryView<'_>) -> String {
     let mut why = "no master is ready to replay".to_owned();
     if degrades.contains(&view.backups.len().saturating_sub(1)) {
         why += &format!(
-            "; they wait {COLD_START_WAIT:?} for late servers, and then keep fewer copies"
+            "; the masters wait {COLD_START_WAIT:?} for late servers, and then go on with fewer copies"
         );
     }
     why

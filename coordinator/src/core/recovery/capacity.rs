@@ -7,7 +7,9 @@
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
 use ramkeep_wire::memory::MemoryAccount;
+use ramkeep_wire::plural;
 
+use super::text::only;
 use super::view::RecoveryView;
 
 /// The capacity that is assumed for a server that has not reported.
@@ -170,16 +172,19 @@ impl RecoveryView<'_> {
         let there = others.len() as u64;
         let (kind, text) = if there < copies {
             let text = format!(
-                "server {by} needs {copies} other servers with backups for its log, and there are {there}: \
-                 start {} more",
-                copies - there
+                "server {by} needs {} with a backup for its log, but has {}: start {}",
+                plural::count(copies, "other server"),
+                only(there),
+                plural::count(copies - there, "more server")
             );
             (ShortageKind::Backups, text)
         } else if with_frames < copies {
             let text = format!(
-                "server {by} needs free frames on {copies} other servers, and {with_frames} have some \
+                "server {by} needs free frames on {}, but finds them on {} \
                  (frames reserved for recoveries do not count): start another server, or restart \
-                 one with more --frames or with more free space in its --data directory"
+                 one with more --frames or with more free space in its --data directory",
+                plural::count(copies, "other server"),
+                only(with_frames)
             );
             let advice = self.frames_advice(&[&backups[..], &[by]].concat());
             (ShortageKind::Frames, text + &advice)

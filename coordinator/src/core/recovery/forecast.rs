@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MasterStats, Shortage, ShortageKind};
 use ramkeep_wire::memory::MemoryAccount;
+use ramkeep_wire::plural;
 use ramkeep_wire::standby::{FREE_FOR_MOVES, lack_for_moves};
 
 use super::capacity::{UNKNOWN_CAPACITY, placeable};
-use super::text::{listed, size};
+use super::text::{listed, only, size};
 use super::view::RecoveryView;
 use crate::core::view::LeaderView;
 
@@ -40,7 +41,7 @@ pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
     let [(_, servers), (_, domains)] = losses(&view);
     for kind in [ShortageKind::Memory, ShortageKind::Backups, ShortageKind::Frames] {
         let of_server = worst(&view, kind, &servers, LossUnit::Server);
-        // The loss of a domain of one server has been told already.
+        // If each domain has one server, its loss is that of the server, which is reported already.
         let is_told = of_server.is_some() && domains.iter().all(|(_, gone)| gone.len() == 1);
         all.extend(of_server);
         all.extend(worst(&view, kind, &domains, LossUnit::Domain).filter(|_| !is_told));
@@ -120,14 +121,18 @@ fn worst(
     }));
     let (_, server, name, text) =
         lacking.iter().max_by_key(|(amount, id, ..)| (*amount, Reverse(*id)))?;
-    let (any, verb) = match unit {
-        LossUnit::Server => ("any server", "crashes"),
-        LossUnit::Domain => ("any domain", "fails"),
+    let (noun, verb) = match unit {
+        LossUnit::Server => ("server", "crashes"),
+        LossUnit::Domain => ("domain", "fails"),
     };
-    let who = match lacking.len() {
-        1 => (*name).clone(),
-        many if many == losses.len() => any.to_owned(),
-        many => format!("{name} or one of {} others", many - 1),
+    let who = match &lacking[..] {
+        [_] => (*name).clone(),
+        all if all.len() == losses.len() => format!("any {noun}"),
+        [(_, _, first, _), (_, _, second, _)] => {
+            let other = if first == name { second } else { first };
+            format!("{name} or {other}")
+        }
+        many => format!("{name} or one of {} other {noun}s", many.len() - 1),
     };
     Some(Shortage {
         kind,
@@ -247,7 +252,7 @@ impl<'a> AfterLoss<'a> {
     }
 
     fn takeover(&self) -> Lack {
-        let effect = "the others are too full for a takeover, so its keys may be down until its logs are replayed";
+        let effect = "the other servers are too full for a takeover, so its keys may be down until its logs are replayed";
         (self.lack_for_takeover() > 0).then(|| self.lack_of_memory(effect))
     }
 
@@ -259,8 +264,11 @@ impl<'a> AfterLoss<'a> {
         let left = self.masters.iter().map(left).max().unwrap_or(backups.len());
         let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
         let mut text = format!(
-            "the server that recovers its data needs {copies} other servers with backups, but \
-             would have {left}: start {lacking} more"
+            "too few servers remain to recover its data, because a master needs {} with a backup, \
+             and would have {}: start {}",
+            plural::count(copies, "other server"),
+            only(left as u64),
+            plural::count(lacking, "more server")
         );
         // After a stop of all servers, the minimum applies only when the wait for late ones is over.
         if (1..self.view.state.min_replicas().into()).contains(&left) {
@@ -355,7 +363,7 @@ impl<'a> AfterLoss<'a> {
         let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
             format!("the other backups have only {} free", listed(&free))
         } else if !self.could_copy(segments * segment) {
-            "the servers with memory for it find too few on their backups".to_owned()
+            "the masters that have memory for the data find too few on their backups".to_owned()
         } else if let Some(backup) = self.outgrown_disk(segments) {
             format!("the disk of server {backup} is too small for the logs of all others")
         } else if let Some(backup) = self.outgrown_small_backups(segments) {
@@ -373,8 +381,9 @@ impl<'a> AfterLoss<'a> {
         };
         let advice = view.frames_advice(&[&backups, self.gone].concat());
         let text = format!(
-            "its recovery needs {needed} frames, but {lack}: start another server, or restart one \
-             with more --frames or more space under --data{advice}"
+            "its recovery needs {}, but {lack}: start another server, or restart one \
+             with more --frames or more space under --data{advice}",
+            plural::count(needed, "frame")
         );
         Some((needed, text))
     }

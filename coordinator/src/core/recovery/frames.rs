@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::BackupStats;
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ServerId, plural};
 
 use super::budget::Budget;
 use super::progress::{AttemptStatus, RecoveryProgress};
@@ -70,8 +70,9 @@ impl RecoveryProgress {
         if let Some(first) = budget.first {
             self.yields_since = None;
             return Some(format!(
-                "waiting for the recovery of server {first}, which needs {taken} of the {free} free frames; \
-                 this recovery needs {frames}"
+                "waiting for the recovery of server {first}, which needs {taken} of the {}; \
+                 this recovery needs {frames}",
+                plural::count(free, "free frame")
             ));
         }
         // No other replay runs. A log that fits may free frames, so it gets a moment to begin.
@@ -79,7 +80,7 @@ impl RecoveryProgress {
         (has_others && view.now < *self.yields_since.get_or_insert(view.now) + JOIN_TIMEOUT).then(
             || {
                 format!(
-                    "smaller logs go first: this one may need {frames} frames, and {free} are free"
+                    "waiting for the recoveries of smaller logs, because this log may need {}, and the backups have {free} free", plural::count(frames, "frame")
                 )
             },
         )

@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{
     AcceptedLoss, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused, ServerEntry,
     ServerState,
 };
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ServerId, plural};
 
 use super::budget::Budget;
 use super::progress::{AttemptStatus, Moments, Obstacle, RecoveryProgress, SearchPhase};
@@ -219,7 +219,7 @@ fn replays(
                 format!("server {by} lacks memory: its part of the log needs {takes}")
             }
             Some(AttemptStatus::Replaying { done, of }) if *of > 0 => {
-                format!("server {by} replays: {done} of {of} segments")
+                format!("server {by} replays: {done} of {}", plural::count(of, "segment"))
             }
             Some(AttemptStatus::Replaying { .. }) => format!("server {by} replays the log"),
             Some(AttemptStatus::NotReady) => {

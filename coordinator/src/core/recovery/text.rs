@@ -20,6 +20,14 @@ pub(super) fn describe_end(end: &LogEnd) -> String {
     format!("byte {} of segment {} in epoch {}", end.length, end.segment, end.epoch)
 }
 
+/// A number that is too small: "none", or "only 2".
+pub(super) fn only(number: u64) -> String {
+    match number {
+        0 => "none".to_owned(),
+        number => format!("only {number}"),
+    }
+}
+
 /// Joins items with commas, or says "none".
 pub(super) fn listed(items: &[impl Display]) -> String {
     if items.is_empty() {

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
 use ramkeep_wire::order::OrderReply;
-use ramkeep_wire::{Micros, SegmentId};
+use ramkeep_wire::{Micros, SegmentId, plural};
 
 use super::{Gather, GatherPhase, NeededSegment};
 
@@ -84,7 +84,7 @@ impl Gather {
             lost.next().map_or_else(String::new, |segment| self.describe_missing(segment));
         match lost.count() {
             0 => {}
-            more => why += &format!("; nor {more} more segments"),
+            more => why += &format!("; nor {}", plural::count(more, "more segment")),
         }
         OrderReply::CannotProve {
             why,

@@ -1,16 +1,19 @@
-//! A server that ends keeps the last copy of its log (rule `keep-the-last-copy`).
+//! Makes sure that stopping a server does not destroy the last copy of its log (rule `keep-the-last-copy`).
 //!
-//! A directory holds only the logs of other masters. If no backup keeps a segment, a stop would
-//! therefore destroy it. Such a server writes its log into its own frames. Its successor inherits them,
-//! and an ordinary recovery finds them there.
+//! A server's own log is only in its memory, because its directory holds only the logs of other masters. So
+//! if no backup keeps one of its segments, a stop would destroy that segment. In that case, the server writes
+//! its log into its own frames. The next server that starts with this directory inherits the frames, and an
+//! ordinary recovery finds the log there.
 //!
 //! # Invariants
-//! 1. A replica counts only if its backup has said that its directory is sound. The backup says so in an
-//!    [`Inquiry`], or in a notice when it stops itself. So the last server of a whole cluster saves nothing.
-//! 2. A notice ends when its sender is declared crashed, unless this server was stopping already. The
-//!    cluster goes on without that server, and its machine may be given up at any moment.
-//! 3. The master is fenced before its copies are counted, so it moves none to another backup afterwards.
-//! 4. The forecast for `shutdown` takes the same steps as the stop.
+//! 1. A replica counts as a copy only if its backup has confirmed that its directory is sound. The backup
+//!    confirms that in an [`Inquiry`], or in a *notice* that it sends when it stops itself. So when a whole
+//!    cluster stops, the last server need not save its log, although no backup answers any more.
+//! 2. A notice stops counting when its sender is declared crashed, unless this server was stopping already.
+//!    The cluster continues without the sender, and an operator may discard its machine at any moment.
+//! 3. The master is fenced before its copies are counted, so it cannot move a replica to another backup after
+//!    the count.
+//! 4. The *forecast*, which tells `ramkeep shutdown` what a stop would do, takes the same steps as the stop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::last_copy::{LastCopies, LogCopies};
 use ramkeep_wire::replicate::flags;
 use ramkeep_wire::stop::{StopForecast, StopObstacle};
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, ServerId, plural};
 
 use super::enlisted::Enlisted;
 use super::inquiry::Inquiry;
@@ -211,7 +214,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 pub enum SaveError {
     #[error("this server has --no-backup")]
     NoBackup,
-    #[error("the log needs {needed} frames, and --data has room for {free}")]
+    #[error("the log needs {}, and --data has room for {free}", plural::count(.needed, "frame"))]
     NoRoom { needed: usize, free: usize },
     #[error("{0}")]
     Disk(String),

@@ -2,6 +2,7 @@
 
 use ramkeep_wire::certificate::SegmentKind;
 use ramkeep_wire::entry::DigestItem;
+use ramkeep_wire::plural;
 
 use super::{CrashedBackups, CrashedLog, EndFinder, HeldReplica};
 use crate::core::recovery::text::first_few;
@@ -21,7 +22,7 @@ impl EndFinder {
         let what = if is_damaged { "has only damaged copies" } else { "is missing" };
         let mut why = format!("segment {} of {} bytes {what}", first.segment, first.length);
         if missing.len() > 1 {
-            why += &format!(" (and {} more segments)", missing.len() - 1);
+            why += &format!(" (and {})", plural::count(missing.len() - 1, "more segment"));
         }
         let damaged =
             |held: &HeldReplica| self.quarantined().any(|bad| bad == (held.by, first.segment));

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo, part_lengths};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
-use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
+use ramkeep_wire::{BootId, Micros, SegmentId, ServerId, plural};
 
 use super::end::{
     CrashedBackups, CrashedLog, EndFinder, FinderStep, FoundEnd, HeldReplica, UnknownEnd,
@@ -264,7 +264,7 @@ impl EndSearch {
             return stuck;
         };
         let what = if listing.withholds {
-            "does not send intact what it lists: stop it if this lasts"
+            "lists replicas that it does not send intact: stop it if this lasts"
         } else {
             "has not listed its replicas yet"
         };
@@ -363,8 +363,8 @@ impl EndSearch {
             Some((first, _)) => {
                 let more = and_more(" ", open.count());
                 format!(
-                    "waiting for the list of replicas from server {first}{more} ({} backups in all)",
-                    self.listings.len()
+                    "waiting for the list of replicas from server {first}{more} ({} in all)",
+                    plural::count(self.listings.len(), "backup")
                 )
             }
         }
