@@ -54,7 +54,7 @@ fn a_load_says_when_it_replaces_an_object_of_a_lower_version() {
     let second = load(&cluster, "t", &[], &(line("k", "other", 5) + &line("new", "v", 5)));
     assert_eq!((counts(&second), &second.json()["replaced"]), ([2, 0], &json!(1)));
     assert_eq!(second.json()["overwritten"], 1);
-    assert!(second.stderr().contains("1 rows replaced"), "{second:?}");
+    assert!(second.stderr().contains("1 row replaced"), "{second:?}");
 }
 
 #[test]

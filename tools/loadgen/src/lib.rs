@@ -36,6 +36,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish};
 use ramkeep_command_runtime::machine::raise_file_limit;
 use ramkeep_command_runtime::{Failure, FailureKind, Global, Printer, runtime, svg};
+use ramkeep_wire::plural;
 
 use args::{BenchStoreArgs, PaceArgs, WorkloadArgs};
 use cpu::StoreProcesses;
@@ -220,10 +221,11 @@ async fn show_live(run: &BenchRun, spinner: &ProgressBar) {
         let seconds = (clock::now() - time.start).as_secs_f64();
         let (latencies, errors) = run.so_far();
         spinner.set_message(format!(
-            "{seconds:.0}s of {title}: {:.0}/s, p50 {:.0} us, p99 {:.0} us, {errors} errors",
+            "{seconds:.0}s of {title}: {:.0}/s, p50 {:.0} us, p99 {:.0} us, {}",
             latencies.count() as f64 / seconds,
             latencies.micros_at(0.5),
             latencies.micros_at(0.99),
+            plural::count(errors, "error")
         ));
         spinner.tick();
     }

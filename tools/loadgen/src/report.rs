@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use ramkeep_wire::plural;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -126,11 +127,11 @@ impl BenchReport {
     pub(crate) fn text(&self) -> String {
         let Measured { operations, queued, unsent, pacer_lateness, .. } = &self.measured;
         let mut text = format!(
-            "workload {}: {operations} operations in {:.1} s, {}, {} errors\n",
+            "workload {}: {operations} operations in {:.1} s, {}, {}\n",
             self.workload,
             self.seconds,
             self.rates().unwrap_or_else(|| format!("{:.0}/s", self.throughput())),
-            self.measured.error_count()
+            plural::count(self.measured.error_count(), "error")
         );
         let _ = writeln!(
             text,
@@ -148,15 +149,16 @@ impl BenchReport {
         if *queued > 0 || *unsent > 0 {
             let _ = writeln!(
                 text,
-                "{queued} operations were sent late because of --depth, and {unsent} were never sent; \
-                 the latencies include their waits"
+                "{} sent late because of --depth, and {unsent} were never sent; \
+                 the latencies include their waits",
+                plural::count_with(queued, "operation was", "operations were")
             );
         }
         if self.misses > 0 {
             let _ = writeln!(text, "{} reads found no value", self.misses);
         }
         for (error, count) in &self.measured.errors {
-            let _ = writeln!(text, "{count} times: {error}");
+            let _ = writeln!(text, "{}: {error}", plural::count(count, "time"));
         }
         for (who, cores) in &self.cores {
             let _ = write!(text, "CPU of the {}: {cores:.3} cores", who.replace('_', " "));

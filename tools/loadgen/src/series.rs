@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ramkeep_command_runtime::{Columns, one_line};
+use ramkeep_wire::plural;
 use serde_json::{Map, Value, json};
 
 use crate::conditions::in_words;
@@ -140,7 +141,7 @@ pub(crate) fn comparison(all: &[RunSeries]) -> String {
                 ]);
             }
             for (error, count) in &step.measured.errors {
-                notes += &format!("{name}: {count} times: {error}\n");
+                notes += &format!("{name}: {}: {error}\n", plural::count(count, "time"));
             }
         }
         if series.is_sweep {

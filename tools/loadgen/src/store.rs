@@ -8,6 +8,7 @@ use ramkeep_command_runtime::{
 };
 use ramkeep_resp::shell::copy::{RedisSource, SourceTls};
 use ramkeep_wire::coordinator::ServerState;
+use ramkeep_wire::plural;
 use serde_json::{Value, json};
 
 use crate::args::BenchStoreArgs;
@@ -164,8 +165,9 @@ async fn start_cluster(args: &BenchStoreArgs, global: &Global) -> Result<Cluster
     up.memory = args.memory.unwrap_or(DEFAULT_MEMORY);
     if !global.json {
         spool::log_line(format_args!(
-            "starting a cluster: {} servers, {} backups",
-            up.servers, up.backups
+            "starting a cluster: {}, {}",
+            plural::count(up.servers, "server"),
+            plural::count(up.backups, "backup")
         ));
     }
     Ok(Cluster::start(plan_cluster(&up, global, &[])?, |_| {}).await?)

@@ -4,6 +4,7 @@ use ramkeep_client::{Client, Error};
 use ramkeep_resp::core::collections::TableCollections;
 use ramkeep_resp::data::CollectionDamage;
 use ramkeep_resp::shell::{ClientHost, Front, FrontSettings};
+use ramkeep_wire::plural;
 
 /// The collections of a table of the cluster.
 pub type Collections = TableCollections<ClientHost>;
@@ -19,10 +20,10 @@ pub async fn open_collections(client: &Client, table: &str) -> Result<Collection
 /// Describes what is left of a damaged collection.
 pub fn damage_text(damage: &CollectionDamage) -> String {
     let mut text = format!(
-        "it had {} elements; {} are readable, and {} are gone",
-        damage.elements,
-        damage.kept,
-        damage.lost()
+        "it had {}; {} readable, and {} gone",
+        plural::count(damage.elements, "element"),
+        plural::count_with(damage.kept, "is", "are"),
+        plural::count_with(damage.lost(), "is", "are")
     );
     if damage.uncertain > 0 {
         text += &format!("; {} may be of another time", damage.uncertain);

@@ -10,6 +10,7 @@ use ramkeep_loadgen::{BenchPlan, BenchRun, BenchTarget, Measured, Workload};
 use ramkeep_rpc::PollMode;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
+use ramkeep_wire::plural;
 
 use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
@@ -142,8 +143,11 @@ impl LoadDrillArgs {
                 printed += 1;
                 let dead = seen.declared_dead;
                 let changes = seen.leader_changes;
-                let line =
-                    format!("{dead} servers declared crashed, {changes} changes of the leader");
+                let line = format!(
+                    "{} declared crashed, {} of the leader",
+                    plural::count(dead, "server"),
+                    plural::count(changes, "change")
+                );
                 testbed.timeline.print(line);
             }
         }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_command_runtime::{Failure, units};
+use ramkeep_wire::plural;
 use serde_json::Value;
 
 use crate::harness::counts::ms;
@@ -49,7 +50,8 @@ impl ScaleArgs {
         let replicas = u32::from(self.flags.cluster.replicas);
         if few <= replicas {
             return Err(Failure::usage(format_args!(
-                "--servers: {replicas} replicas need {} or more",
+                "--servers: {} {} or more",
+                plural::count_with(replicas, "replica needs", "replicas need"),
                 replicas + 1
             )));
         }
@@ -57,7 +59,7 @@ impl ScaleArgs {
             return Err(Failure::usage("--up-to: expected more than --servers"));
         }
         let mut drill = Resizing::begin("scale", round, &self.flags, many - few).await?;
-        let title = format_args!("from {few} servers to {many} and back");
+        let title = format_args!("from {} to {many} and back", plural::count(few, "server"));
         round.timeline.title(title);
         drill.until_even().await?;
         let at_start = drill.check_balance().await?;
@@ -76,7 +78,8 @@ impl ScaleArgs {
 async fn grow(drill: &mut Resizing) -> Result<Value, Failure> {
     let spares = std::mem::take(&mut drill.testbed.spares);
     let began = Instant::now();
-    let what = format_args!("{} servers start", spares.len());
+    let what =
+        format_args!("{}", plural::count_with(spares.len(), "server starts", "servers start"));
     drill.testbed.timeline.record(began, what);
     for planned in spares {
         drill.testbed.cluster.add_server(planned).await?;
@@ -88,7 +91,10 @@ async fn grow(drill: &mut Resizing) -> Result<Value, Failure> {
 async fn shrink(drill: &mut Resizing, leaving: usize) -> Result<Value, Failure> {
     let timeline = drill.testbed.timeline;
     let began = Instant::now();
-    timeline.record(began, format_args!("{leaving} servers drain"));
+    timeline.record(
+        began,
+        format_args!("{}", plural::count_with(leaving, "server drains", "servers drain")),
+    );
     let ids = Vec::from_iter((0..leaving).map(|at| drill.id(at)));
     // A stop aborts the moves that are under way, so the first one waits for the last drain.
     drill.drain(&ids).await?;

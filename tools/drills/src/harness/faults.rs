@@ -8,6 +8,7 @@ use ramkeep_command_runtime::Failure;
 use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::figures::up_servers;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
+use ramkeep_wire::plural;
 use rustix::process::Signal;
 use serde_json::{Map, Value};
 use tokio::task::JoinSet;
@@ -487,7 +488,8 @@ impl RecoveryWatch<'_> {
                 progress = (lacking, led.at);
             } else if progress.1.elapsed() > WAIT_TIMEOUT {
                 return Err(Failure::new(format_args!(
-                    "{lacking} segments lack a copy, as many as {WAIT_TIMEOUT:?} ago"
+                    "{} a copy, as many as {WAIT_TIMEOUT:?} ago",
+                    plural::count_with(lacking, "segment lacks", "segments lack")
                 )));
             }
             tokio::time::sleep(STATUS_POLL_INTERVAL).await;

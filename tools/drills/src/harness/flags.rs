@@ -6,6 +6,7 @@ use clap::Args;
 use ramkeep_command_runtime::{
     DEFAULT_REPLICAS, Failure, Size, SuspicionArgs, default_min_replicas,
 };
+use ramkeep_wire::plural;
 
 /// The flags of a drill's cluster that do not depend on its data.
 #[derive(Clone, Copy, Debug, Args)]
@@ -34,7 +35,8 @@ impl DrillClusterFlags {
         let needed = kills + 1 + u32::from(default_min_replicas(replicas));
         if self.servers < needed {
             return Err(Failure::usage(format_args!(
-                "--servers: with {replicas} replicas, a drill that loses {kills} needs {needed} or more"
+                "--servers: with {}, a drill that loses {kills} needs {needed} or more",
+                plural::count(replicas, "replica")
             )));
         }
         Ok(())

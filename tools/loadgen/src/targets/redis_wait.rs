@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_resp::protocol::Reply;
+use ramkeep_wire::plural;
 
 use super::redis_connection::EncodedCommands;
 
@@ -36,7 +37,8 @@ impl RedisWait {
         let mut error = match count {
             Some(Reply::Integer(replicas)) if *replicas >= i64::from(wanted) => return None,
             Some(Reply::Integer(replicas)) => format!(
-                "only {replicas} replicas confirmed a write in time, but --wait asks for {wanted}"
+                "only {} confirmed a write in time, but --wait asks for {wanted}",
+                plural::count(replicas, "replica")
             ),
             Some(Reply::Error(why)) => why.trim_end().to_owned(),
             _ => "the reply to WAIT is no number".to_owned(),

@@ -27,6 +27,7 @@ use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_resp::core::collections::AssembledCollection;
 use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_key, part_of};
+use ramkeep_wire::plural;
 
 use super::chunks::CHUNK_BYTES;
 use super::row::Row;
@@ -253,8 +254,12 @@ impl<'a> CollectionRows<'a> {
         }
         if keyless > 0 {
             let message = format!(
-                "{keyless} rows are parts of collections whose keys the input lacks: it is a piece \
-                 of an export, or the keys were removed"
+                "{} the input lacks: it is a piece of an export, or the keys were removed",
+                plural::count_with(
+                    keyless,
+                    "row is a part of a collection whose key",
+                    "rows are parts of collections whose keys"
+                )
             );
             self.observer.warn("parts_without_key", &message);
         }

@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use ramkeep_wire::plural;
+
 use super::ambiguities::Ambiguities;
 use super::heading::{
     DELIMITERS, SKIP_HINT, check_numbers, check_title, delimiter_of, is_totals, spaces_of,
@@ -249,9 +251,9 @@ impl CsvFile {
             return Ok(());
         };
         Err(format!(
-            "line {}: the heading has {} fields, but this row has {}; {advice}",
+            "line {}: the heading has {}, but this row has {}; {advice}",
             record.line,
-            self.columns.len(),
+            plural::count(self.columns.len(), "field"),
             record.fields.len()
         ))
     }

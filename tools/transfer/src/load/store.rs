@@ -17,6 +17,7 @@ use ramkeep_client::internal::{EncodedOperation, run_all};
 use ramkeep_client::{Error, NewObject, NewValue, Operation, Outcome, Reject, Table};
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, Failure};
+use ramkeep_wire::plural;
 use ramkeep_wire::redis_keys::HashDeadlines;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
@@ -214,7 +215,7 @@ impl<'a> RowWriter<'a> for PlainLoad<'a> {
     }
 
     fn counts(&self) -> String {
-        format!("{} rows", self.totals.rows)
+        plural::count(self.totals.rows, "row")
     }
 }
 

@@ -16,6 +16,7 @@ use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
 use ramkeep_snapshot::shell::StagingName;
+use ramkeep_wire::plural;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
 use super::feed::{RowWriter, feed};
@@ -101,8 +102,10 @@ impl<'a> VersionedLoad<'a> {
             return Some(("empty", message.to_owned()));
         }
         let table = self.table.name();
-        let message =
-            format!("{} rows replaced objects of {table} that had lower versions", self.replaced);
+        let message = format!(
+            "{} replaced objects of {table} that had lower versions",
+            plural::count(self.replaced, "row")
+        );
         (self.replaced > 0).then_some(("replaced", message))
     }
 

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+use ramkeep_wire::plural;
 
 use super::input::{InputBytes, not_utf8};
 
@@ -54,7 +55,12 @@ impl TextLines {
     pub(super) fn after(input: InputBytes, count: u64) -> Result<InputBytes, String> {
         let mut lines = Self::new(input, 0);
         for read in 0..count {
-            let short = || format!("--skip-lines is {count}, but the file has only {read} lines");
+            let short = || {
+                format!(
+                    "--skip-lines is {count}, but the file has only {}",
+                    plural::count(read, "line")
+                )
+            };
             lines.next().ok_or_else(short)??;
         }
         Ok(lines.input)

@@ -19,7 +19,7 @@ use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::{Failure, StandbyFrom};
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
-use ramkeep_wire::{SegmentId, ServerId};
+use ramkeep_wire::{SegmentId, ServerId, plural};
 use rustix::process::Signal;
 
 use crate::harness::counts::ms;
@@ -147,7 +147,11 @@ impl CorruptArgs {
         }
         let count = damaged.len();
         let by = backups(&damaged);
-        let text = format!("{count} replicas of server {dead} damaged, on backups {}", listed(&by));
+        let text = format!(
+            "{} of server {dead} damaged, on backups {}",
+            plural::count(count, "replica"),
+            listed(&by)
+        );
         testbed.timeline.print(text);
         if self.copies == CopiesToDamage::Healed {
             self.until_healed(&testbed, &damaged).await?;

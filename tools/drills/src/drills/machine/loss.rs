@@ -10,6 +10,7 @@ use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_wire::ListVersion;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_wire::plural;
 use rustix::process::Signal;
 
 use crate::harness::binary::DrillBinary;
@@ -98,8 +99,13 @@ impl MachineLoss {
         testbed.timeline.record(failed, format_args!("{} of machine {number}", self.fault.name()));
         let served = until(testbed, |status| {
             let down = Down::of(status, &testbed.cluster.gone);
-            (!down.is_empty())
-                .then(|| format!("{} tablets are down: {}", down.count(), down.reasons()))
+            (!down.is_empty()).then(|| {
+                format!(
+                    "{} down: {}",
+                    plural::count_with(down.count(), "tablet is", "tablets are"),
+                    down.reasons()
+                )
+            })
         })
         .await?;
         testbed.workload.progress(|_| true).await?;
