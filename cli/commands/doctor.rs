@@ -68,42 +68,34 @@ fn leftover(table: &MappedTable) -> Option<RestoreLeftover> {
     })
 }
 
-/// Formats a finding. A note gets a prefix, because it can appear under a check that is ok.
-fn marked(finding: &Finding) -> String {
-    match finding.severity {
-        Severity::Note => format!("note: {finding}"),
-        _ => finding.to_string(),
-    }
-}
-
 /// Prints each check, and fails if one has a problem.
 fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
     health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut lines = Vec::new();
     let mut objects = Vec::new();
     let mut failed = Vec::new();
+    // The verdict must not repeat the findings that were shortened or left out.
+    let mut covered = String::new();
     for (check, name) in HealthCheck::ALL {
-        let findings = Vec::from_iter(health.findings.iter().filter(|finding| {
-            finding.concern.check() == check && finding.severity > Severity::Detail
-        }));
-        let worst = findings.first().map(|finding| finding.severity);
+        let worst = health.reported(check).next().map(|finding| finding.severity);
         failed.extend((worst == Some(Severity::Problem)).then_some(name));
         let result = match worst {
             None | Some(Severity::Detail | Severity::Note) => "ok",
             Some(Severity::Warning) => "warning",
             Some(Severity::Problem) => "problem",
         };
-        let texts = Vec::from_iter(findings.iter().copied().map(marked));
-        let count = findings.len();
+        let texts = Vec::from_iter(health.reported(check).map(Finding::marked));
+        let brief = health.brief(check);
         lines.push(format!("{result:<8} {name}"));
-        let shown = texts.iter().take(MAX_FINDINGS_SHOWN);
+        let shown = brief.iter().take(MAX_FINDINGS_SHOWN);
         lines.extend(shown.map(|text| format!("         - {}", one_line(text))));
-        if count > MAX_FINDINGS_SHOWN {
-            lines.push(format!("         - --json lists all {count}"));
+        if brief.len() > MAX_FINDINGS_SHOWN {
+            lines.push(format!("         - --json lists all {}", texts.len()));
         }
+        covered.extend(texts.iter().map(|text| one_line(text)));
         objects.push(json!({ "check": name, "result": result, "findings": texts }));
     }
-    lines.push(verdict(&health, &lines.concat()));
+    lines.push(verdict(&health, &covered));
     let is_whole = health.missing().is_none();
     output.line(
         lines.join("\n"),

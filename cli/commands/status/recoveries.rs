@@ -114,8 +114,8 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> Str
             _ => "The missing part",
         };
         Some(format!(
-            "{what} of server {master}'s log returns if its backups do, or if that server has saved it in its \
-             own directory and returns. To give it up for good: {command}\n"
+            "{what} of server {master}'s log can be recovered if its backups return, or if that server has \
+             saved the log in its own directory and returns. To give it up for good: {command}\n"
         ))
     });
     power_note(cut)

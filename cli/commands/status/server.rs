@@ -2,20 +2,21 @@
 
 use ramkeep_command_runtime::Size;
 use ramkeep_wire::order::ServerStatus;
+use ramkeep_wire::plural;
 
 use super::text::overhead;
 
 pub(super) fn text(status: &ServerStatus) -> String {
-    let mut text = format!("server {}, {} tablets", status.server, status.tablets);
+    let mut text = format!("server {}, {}", status.server, plural::count(status.tablets, "tablet"));
     if let Some(stats) = &status.master {
         text += &format!(
-            "; master: {} objects, {} live of {} used of {}, {} segments, {} lack a copy",
-            stats.objects,
+            "; master: {}, {} live of {} used of {}, {}, {} a copy",
+            plural::count(stats.objects, "object"),
             Size(stats.live),
             Size(stats.used),
             Size(stats.memory),
-            stats.segments,
-            stats.under_replicated
+            plural::count(stats.segments, "segment"),
+            plural::count_with(stats.under_replicated, "lacks", "lack")
         );
         text += &format!(", {}", overhead(stats));
     }

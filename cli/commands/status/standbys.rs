@@ -21,7 +21,7 @@ pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -
     for adoption in Adoption::of_view(view, processes) {
         // If the adoption is stuck, the warning below gives the reason already.
         let is_told =
-            |why: &String| health.about(Concern::StuckAdoption).any(|it| it.text.ends_with(why));
+            |why: &String| health.about(Concern::StuckAdoption).any(|it| it.text.contains(why));
         let wait = adoption
             .wait()
             .filter(|why| !is_told(why))

@@ -13,6 +13,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{
     ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, Tablet, TabletState,
 };
+use ramkeep_wire::plural;
 
 use super::disks;
 use super::findings::paragraph;
@@ -77,18 +78,21 @@ pub(super) fn status(
         notes => drop(writeln!(text, "{notes}")),
     }
     let _ = writeln!(text, "{}", summary(status, availability));
-    text.extend(headroom::text(view).map(|headroom| format!("Headroom: {headroom}\n")));
+    let _ = writeln!(text, "Headroom: {}", headroom::text(view));
     text
 }
 
 /// Says how many backups a write reaches.
 fn writes(view: &ClusterView, availability: &Availability) -> String {
-    let copies = match (view.redundancy.of_new_writes, view.status.settings.replicas) {
-        _ if !availability.has_writer() => return "no server takes writes".to_owned(),
-        (backups, replicas) if backups < replicas => format!("only {backups} of {replicas}"),
-        (_, replicas) => replicas.to_string(),
-    };
-    format!("{copies} copies of each write on backups")
+    let replicas = view.status.settings.replicas;
+    let copies = plural::count_with(replicas, "copy", "copies");
+    match view.redundancy.of_new_writes {
+        _ if !availability.has_writer() => "no server takes writes".to_owned(),
+        backups if backups < replicas => {
+            format!("only {backups} of {copies} of each write on backups")
+        }
+        _ => format!("{copies} of each write on backups"),
+    }
 }
 
 fn coordinators(view: &ClusterView) -> Columns<5> {
@@ -239,22 +243,30 @@ fn damaged(all: &[DamagedReplica]) -> Columns<3> {
 fn summary(status: &ClusterStatus, availability: &Availability) -> String {
     let sum = total(masters(status));
     let mut text = format!(
-        "{} objects, {} of keys and values; {} live of {} used of {}",
-        sum.objects,
+        "{}, {} of keys and values; {} live of {} used of {}",
+        plural::count(sum.objects, "object"),
         Size(sum.payload),
         Size(sum.live),
         Size(sum.used),
-        Size(sum.memory),
+        Size(sum.memory)
     );
     let _ = write!(text, "; {}", overhead(&sum));
     if sum.under_replicated > 0 {
-        let _ = write!(text, "; {} segments lack a copy", sum.under_replicated);
+        let _ = write!(
+            text,
+            "; {} a copy",
+            plural::count_with(sum.under_replicated, "segment lacks", "segments lack")
+        );
     }
     let backups = status.servers.iter();
     let backups = backups.filter_map(|report| report.heartbeat.as_ref()?.backup);
     match backups.map(|stats| stats.damaged).sum::<u32>() {
         0 => {}
-        count => drop(write!(text, "; {count} frames were torn when they were opened")),
+        count => drop(write!(
+            text,
+            "; {} found torn at the start",
+            plural::count_with(count, "frame was", "frames were")
+        )),
     }
     match availability.count(status, |state| state != TabletState::Normal) {
         0 => {}
@@ -277,23 +289,23 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     let frames = frames.filter_map(|server| Some(server.heartbeat.as_ref()?.backup?.used));
     let mut text = format!(
         "{} free or reserved, {} reclaimable; tombstones take {:.1} %, results {:.1} %; \
-         {} frames in use, {} at most\n\
+         {} in use, {} at most\n\
          Cleaned {} so far, copying {:.2} bytes for each byte written; writers waited {} ms",
         Size(sum.free()),
         Size(sum.reclaimable()),
         share(sum.tombstones),
         share(sum.results),
-        frames.sum::<u32>(),
+        plural::count(frames.sum::<u32>(), "frame"),
         frames_bound(status),
         Size(stats.emptied),
         write_cost(&stats),
-        stats.waited_us / 1_000,
+        stats.waited_us / 1_000
     );
     if sum.rotten > 0 {
         let _ = write!(
             text,
-            "; the memory of {} segments is corrupt, and is repaired from backups",
-            sum.rotten
+            "; the memory of {} is corrupt, and is repaired from backups",
+            plural::count(sum.rotten, "segment")
         );
     }
     text

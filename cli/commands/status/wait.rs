@@ -1,7 +1,7 @@
 //! `status --wait-whole`: waits until it is safe to stop the next process.
 //!
 //! A script stops server 2, and asks 50 ms later whether it may stop server 3. The leader still lists
-//! server 2 as up, so its word alone would let the script take away a second copy. Each attempt
+//! server 2 as up, so its answer alone would let the script remove a second copy. Each attempt
 //! therefore asks for new evidence:
 //!
 //! ```text

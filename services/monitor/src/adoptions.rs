@@ -1,8 +1,8 @@
 //! Crashed masters whose standbys have taken over, and are still copying their data.
 //!
 //! # Invariants
-//! 1. The leader's status shows every master that [may be adopted](may_be_adopted). What protects data
-//!    relies on that, so a standby that does not answer cannot hide an adoption.
+//! 1. The leader's status shows every master that [may be adopted](may_be_adopted). The checks that
+//!    protect data use only that status, so a standby that does not answer cannot hide an adoption.
 //! 2. An adoption is named only if the leader or the standby reports the takeover.
 
 use ramkeep_wire::ServerId;
@@ -83,7 +83,11 @@ impl Adoption {
         }
         let moving = format!("{} must first move to other masters", size_text(excess));
         match &self.obstacle {
-            Some(why) => Some(format!("{moving}, and the moves wait: {why}")),
+            // The leader's obstacle may include this remedy, which the finding gives by itself.
+            Some(why) => Some(format!(
+                "{moving}, and the moves wait ({})",
+                why.replace(": add a server", "")
+            )),
             None => (excess > 0).then_some(moving),
         }
     }

@@ -1,7 +1,7 @@
-//! How much more the cluster takes: data, and requests.
+//! The headroom: how much more data the cluster can take, and how busy its servers are.
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit, ShortageKind};
+use ramkeep_wire::{ProtocolVersion, ServerId, plural};
 use serde_json::{Value, json};
 
 use crate::figures::size_text;
@@ -25,13 +25,19 @@ pub fn limit_name(limit: HeadroomLimit) -> &'static str {
     }
 }
 
-/// The headroom in words, if the leader knows it.
-pub fn text(view: &ClusterView) -> Option<String> {
-    let Headroom { bytes, objects, memory, limit, .. } = view.headroom?;
+/// The headroom in words, or the reason why the leader does not know it.
+pub fn text(view: &ClusterView) -> String {
+    let Some(Headroom { bytes, objects, memory, limit, .. }) = view.headroom else {
+        return format!("unknown {}", why_unknown(view));
+    };
     let size = size_text(bytes);
     let amount = match objects {
-        _ if bytes == 0 => "none".to_owned(),
-        Some(objects) => format!("{size} of keys and values, or {objects} objects like today's"),
+        Some(objects) => {
+            format!(
+                "{size} of keys and values, or {} like today's",
+                plural::count(objects, "object")
+            )
+        }
         None => format!(
             "{} of memory, which holds {size} of keys and values in objects of {ASSUMED_PAYLOAD} bytes",
             size_text(memory)
@@ -43,13 +49,30 @@ pub fn text(view: &ClusterView) -> Option<String> {
         HeadroomLimit::Disk => "disk space",
     };
     let lacks_servers = view.status.shortages.iter().any(|it| it.kind == ShortageKind::Backups);
-    Some(match view.status.settings.replicas {
-        _ if lacks_servers => format!(
-            "{amount}, as far as {lacks} goes; to ride out a loss, the cluster needs more servers"
-        ),
-        0 => format!("{amount}; beyond that, writes would lack {lacks}"),
-        _ => format!("{amount}; beyond that, the cluster would lack {lacks} to ride out a loss"),
-    })
+    let plans_for_loss = view.status.settings.replicas > 0 && !lacks_servers;
+    let text = match (bytes, plans_for_loss) {
+        (0, true) => format!("none, because the cluster has no spare {lacks} to ride out a loss"),
+        (0, false) => format!("none, because the cluster has no spare {lacks}"),
+        (_, true) => {
+            format!("{amount}; beyond that, the cluster would lack {lacks} to ride out a loss")
+        }
+        (_, false) => format!("{amount}; beyond that, writes would lack {lacks}"),
+    };
+    if lacks_servers { text + "; to ride out a loss, the cluster needs more servers" } else { text }
+}
+
+/// The leader sends no reason, so this derives one from the rest of its report.
+fn why_unknown(view: &ClusterView) -> &'static str {
+    let mut shortages = view.status.shortages.iter();
+    if view.version < ProtocolVersion::V19 {
+        "until `ramkeep upgrade finish` raises the cluster's version"
+    } else if !view.status.recoveries.is_empty() {
+        "during a recovery"
+    } else if shortages.any(|it| it.is_now && it.kind == ShortageKind::Backups) {
+        "while writes wait for backups"
+    } else {
+        "until the masters are in service, and have reported their memory"
+    }
 }
 
 /// The [busy share](Process::busy_percent) of a server among `processes`.

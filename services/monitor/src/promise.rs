@@ -8,8 +8,8 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Nothing is promised for data whose copies nobody has counted (rule `never-overstate-tolerance`). No
-//!    master counts those of adopted segments.
+//! 1. Data counts as surviving no loss unless a master has counted its copies (rule
+//!    `never-overstate-tolerance`). That includes adopted segments, whose copies no master counts.
 
 use std::fmt;
 
@@ -57,12 +57,12 @@ impl fmt::Display for Shortfall {
             }
             Self::Unreported(id) => write!(f, "server {id} has not reported its copies yet"),
             Self::Replicas(id) => {
-                write!(f, "segments of server {id} lack a copy: if that stays, add servers")
+                write!(f, "segments of server {id} lack a copy: if that lasts, add a server")
             }
             Self::Disk(id) => write!(f, "the copies on server {id} do not reach its disk"),
             Self::SharedDomain(id) => write!(
                 f,
-                "copies of server {id} share a failure domain: if that stays, give the smallest \
+                "copies of server {id} share a failure domain: if that lasts, give the smallest \
                  domain more servers or more --frames"
             ),
         }

@@ -5,7 +5,7 @@ use std::iter::Sum;
 use std::time::Duration;
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{ClusterStatus, Heartbeat};
+use ramkeep_wire::coordinator::{ClusterStatus, Heartbeat, ShortageKind};
 use ramkeep_wire::moves::{MoveStage, MovesReport};
 use serde_json::{Value, json};
 
@@ -23,12 +23,14 @@ const MIN_WATCHED: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkLeft {
     pub bytes: u64,
-    /// `None` if the work waits for something else than time, such as a server.
+    /// The expected duration. `None` if the work is blocked, for example by a lack of servers.
     pub time: Option<Duration>,
+    /// Whether some copies have no server to go to, as when one of three servers is down.
+    awaits_server: bool,
 }
 
 impl WorkLeft {
-    pub const NONE: Self = Self { bytes: 0, time: Some(Duration::ZERO) };
+    pub const NONE: Self = Self { bytes: 0, time: Some(Duration::ZERO), awaits_server: false };
 
     /// What standbys and masters must copy until the cluster is whole, if anything.
     pub fn of_repair(view: &ClusterView, processes: &[Process]) -> Option<Self> {
@@ -42,10 +44,15 @@ impl WorkLeft {
                 None => left.replay_time(status.settings.replicas),
             };
             let is_stuck = adoption.obstacle.is_some() || progress.damaged.is_some();
-            Some(Self { bytes: left.bytes, time: Some(time) }.blocked_if(is_stuck))
+            Some(Self::new(left.bytes, time).blocked_if(is_stuck))
         });
-        let lacking =
-            masters(status).map(|stats| Self::of_segments(status, stats.under_replicated));
+        let mut shortages = status.shortages.iter();
+        let lacks_servers =
+            view.is_degraded() || shortages.any(|it| it.is_now && it.kind == ShortageKind::Backups);
+        let lacking = masters(status).map(|stats| Self {
+            awaits_server: lacks_servers && stats.under_replicated > 0,
+            ..Self::of_segments(status, stats.under_replicated)
+        });
         let all: Self = adopted.chain(lacking).sum();
         // A recovery reports its own progress, in segments.
         let is_unknown =
@@ -59,16 +66,19 @@ impl WorkLeft {
         let live = report.master.map_or(0, |stats| stats.live);
         let left =
             data_of(server, status, live.saturating_sub(sent_by(server, moves).unwrap_or(0)));
-        let objects =
-            Self { bytes: left.bytes, time: Some(left.move_time(status.settings.replicas)) };
+        let objects = Self::new(left.bytes, left.move_time(status.settings.replicas));
         let replicas = Self::of_segments(status, report.backup.map_or(0, |backup| backup.used));
         let all: Self = [objects, replicas].into_iter().sum();
         (all.bytes > 0).then(|| all.blocked_if(moves.obstacle.is_some() || has_shortage(status)))
     }
 
+    fn new(bytes: u64, time: Duration) -> Self {
+        Self { bytes, time: Some(time), awaits_server: false }
+    }
+
     fn of_segments(status: &ClusterStatus, segments: u32) -> Self {
         let bytes = u64::from(segments) * u64::from(status.settings.segment_size);
-        Self { bytes, time: Some(DataAmount { objects: 0, bytes }.copy_time()) }
+        Self::new(bytes, DataAmount { objects: 0, bytes }.copy_time())
     }
 
     fn blocked_if(self, is_blocked: bool) -> Self {
@@ -85,6 +95,7 @@ impl Sum for WorkLeft {
         parts.fold(Self::NONE, |sum, part| Self {
             bytes: sum.bytes.saturating_add(part.bytes),
             time: sum.time.zip(part.time).map(|(sum, part)| sum + part),
+            awaits_server: sum.awaits_server || part.awaits_server,
         })
     }
 }
@@ -93,6 +104,9 @@ impl fmt::Display for WorkLeft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} left to copy", size_text(self.bytes))?;
         match self.time.map(|time| time.as_secs() + 1) {
+            None if self.awaits_server => {
+                f.write_str("; waiting for another server to take the copies")
+            }
             None => Ok(()),
             Some(seconds @ ..120) => write!(f, ", about {seconds} s"),
             Some(seconds) => write!(f, ", about {} min", seconds.div_ceil(60)),
@@ -157,7 +171,8 @@ impl Countdown {
 fn a_countdown_follows_the_pace_of_the_work_once_that_has_begun() {
     let mut countdown = Countdown::default();
     let mut shown = |waited, model: Option<u64>| {
-        let left = WorkLeft { bytes: 1 << 20, time: model.map(Duration::from_secs) };
+        let left =
+            WorkLeft { bytes: 1 << 20, time: model.map(Duration::from_secs), ..WorkLeft::NONE };
         countdown.correct(Duration::from_secs(waited), left).time.map(|time| time.as_secs())
     };
     assert_eq!(shown(0, Some(100)), Some(100));

@@ -163,7 +163,7 @@ fn status_is_true_through_kills_down_to_no_server_and_restarts() {
     trial.kill(1);
     trial.assert_serves([Nothing; 3]);
     for text in ["status", "doctor"].map(|command| trial.printed(command)) {
-        assert!(text.contains("keep it running, and start another server"), "{text}");
+        assert!(text.contains("keep it running") && text.contains(") is down: start it"), "{text}");
         assert!(!text.contains("writes get") && !text.contains("spread the servers"), "{text}");
     }
     trial.add("");
@@ -225,7 +225,7 @@ fn a_strict_cluster_only_reads_until_the_advised_minimum_is_set() {
 fn the_advised_drain_makes_the_cluster_whole() {
     let trial = Trial::start("--servers=4 --min-replicas=2");
     trial.kill(3);
-    await_that("it is missed", || trial.printed("doctor").contains("cannot lose a further one"));
+    await_that("it is missed", || trial.printed("doctor").contains("cannot lose another server"));
     trial.follow("doctor", "drain");
     trial.await_whole();
     assert!(!trial.printed("doctor").contains(") is down"));

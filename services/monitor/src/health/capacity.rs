@@ -15,6 +15,9 @@ use crate::Process;
 use crate::figures::{self, size_text, up_servers};
 use crate::indexes::{WaitingIndexes, name_of};
 
+/// The findings that say that masters which are up refuse requests.
+const OUTAGES: &[Concern] = &[Concern::ReadOnly, Concern::Unserved];
+
 /// Whether a master has little capacity left for its clients.
 pub(crate) fn is_nearly_full(server: ServerId, stats: MasterStats, processes: &[Process]) -> bool {
     // `room` is the capacity for recoveries. Clients cannot use the memory of sorted indexes.
@@ -40,7 +43,19 @@ pub(super) fn masters(status: &ClusterStatus, evidence: &Evidence<'_>, found: &m
         } else {
             Finding::new(after_crash, Warning, &shortage.text)
         };
-        found.push(finding.risk(format!("Short: {}.", shortage.text)));
+        let finding = finding.risk(format!("Short: {}.", shortage.text));
+        found.push(match (shortage.kind, shortage.is_now) {
+            (ShortageKind::Backups, true) => {
+                finding.effect("the masters have too few backups for their logs").repeating(OUTAGES)
+            }
+            // The finding on the dead server says which server to start.
+            (ShortageKind::Backups, false) => {
+                finding.repeating(&[Concern::DeadServer, Concern::ReadOnly, Concern::Unserved])
+            }
+            (_, true) => finding,
+            // What a further crash would cause can wait until the present outage is over.
+            (_, false) => finding.repeating(OUTAGES),
+        });
     }
     for server in up_servers(status) {
         let Some(stats) = server.heartbeat.as_ref().and_then(|report| report.master) else {
@@ -105,9 +120,11 @@ pub(super) fn balance(moves: &MovesReport) -> Option<Finding> {
         None if moves.balancing == Balancing::Off => {
             ("the masters are uneven, and balancing is off", "run `ramkeep balance on`")
         }
-        None => ("the masters are uneven, and data is moving", "wait for it"),
+        None => ("the masters are uneven, and data is moving", "wait until the moves end"),
     };
-    Some(Finding::new(Concern::Imbalance, Warning, text).remedy(remedy))
+    // Balancing waits for recoveries and adoptions, which have findings of their own.
+    let repeats = &[Concern::Recovery, Concern::StuckRecovery, Concern::Adoption];
+    Some(Finding::new(Concern::Imbalance, Warning, text).remedy(remedy).repeating(repeats))
 }
 
 pub(super) fn leftover(table: &RestoreLeftover) -> Finding {
@@ -121,6 +138,7 @@ pub(super) fn leftover(table: &RestoreLeftover) -> Finding {
         return Finding::new(Concern::Leftover, Problem, text).remedy(remedy);
     }
     let text = format!("table {name} belongs to an unfinished restore of table {target}");
-    let remedy = "if none runs, repeat the restore, or free the memory with `ramkeep table drop`";
+    let remedy =
+        "unless that restore still runs, repeat it, or free the memory with `ramkeep table drop`";
     Finding::new(Concern::Leftover, Warning, text).remedy(remedy)
 }

@@ -21,7 +21,8 @@ pub(super) fn check(
         let probation = evidence.failures.map_or(&[][..], |all| &all.probation);
         for (id, why) in report.excluded.iter().filter(|(id, _)| !probation.contains(id)) {
             let text = format!("{} was taken out, because {why}", named(status, *id));
-            let remedy = "repair its machine, and start it with its directory or a copy of that";
+            let remedy =
+                "repair its machine, and start it with its directory or a copy of the directory";
             found.push(Finding::new(Concern::TakenOut, Problem, text).remedy(remedy));
         }
     }
@@ -45,7 +46,7 @@ pub(super) fn check(
     }
     for &(id, follower) in &report.unreached_followers {
         let text = format!(
-            "server {id} cannot reach coordinator {follower}, which would take it out as a leader"
+            "server {id} cannot reach coordinator {follower}, which would take the server out if it became the leader"
         );
         let remedy = "check the network and the firewalls between them";
         found.push(Finding::new(Concern::FailingLink, Problem, text).remedy(remedy).of_server(id));
@@ -82,7 +83,7 @@ fn coordinators(details: &CheckupDetails, found: &mut Vec<Finding>) {
     if let Some(crowded) = &details.crowded {
         let ids = Vec::from_iter(crowded.coordinators.iter().map(ToString::to_string)).join(", ");
         let text = format!(
-            "coordinators {ids} share a machine, and nothing is recovered while that is down"
+            "coordinators {ids} share a machine, and no crash is recovered while that machine is down"
         );
         let finding = if crowded.is_avoidable {
             Finding::new(Concern::CrowdedCoordinators, Problem, text)

@@ -79,8 +79,9 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         found.push(Finding::new(Concern::IdleLearner, Warning, text).remedy(&remedy));
     }
     if members == 1 {
-        let text = "there is one coordinator, and nothing is recovered while it is down";
-        let remedy = "a cluster that matters needs three";
+        let text =
+            "the cluster has only one coordinator, so no crash is recovered while it is down";
+        let remedy = "for data that matters, make a cluster with three coordinators";
         found.push(Finding::new(Concern::SingleCoordinator, Warning, text).remedy(remedy));
     }
 }

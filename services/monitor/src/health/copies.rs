@@ -1,7 +1,9 @@
 //! Checks whether all data is served, and its replicas are placed correctly.
 
-use ramkeep_wire::ListVersion;
-use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, TabletState};
+use ramkeep_wire::coordinator::{
+    ClusterStatus, ServerReport, ServerState, ShortageKind, TabletState,
+};
+use ramkeep_wire::{ListVersion, plural};
 
 use super::evidence::Evidence;
 use super::finding::Severity::{Detail, Problem, Warning};
@@ -31,7 +33,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     found.extend(server_count(status, evidence.expected.servers));
     found.extend(no_master(status, evidence.expected.servers));
     if status.settings.replicas == 0 {
-        let text = "there is one copy of the data, which a crash loses";
+        let text = "the cluster has --replicas 0, so a crash loses the data of its server";
         let remedy = "for data that matters, make a cluster with --replicas 2";
         found.push(Finding::new(Concern::SingleCopy, Warning, text).remedy(remedy));
     }
@@ -40,16 +42,18 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     servers(status, evidence, found);
     segments(status, found);
     if let Some(all) = evidence.domains {
-        domains(all, has_master(status), found);
+        domains(all, status, found);
     }
 }
 
 fn server_count(status: &ClusterStatus, expected: Option<usize>) -> Option<Finding> {
     let up = up_servers(status).count();
-    let text = match expected? {
-        expected if up < expected => format!("{up} of {expected} servers are up"),
-        expected if up > expected => format!("{up} servers are up, not {expected}"),
-        _ => return None,
+    let expected = expected.filter(|expected| *expected != up)?;
+    let text = match up < expected {
+        true => format!("{up} of {} up", plural::count_with(expected, "server is", "servers are")),
+        false => {
+            format!("{} up, not {expected}", plural::count_with(up, "server is", "servers are"))
+        }
     };
     Some(Finding::new(Concern::ServerCount, Warning, text))
 }
@@ -66,14 +70,15 @@ fn no_master(status: &ClusterStatus, expected: Option<usize>) -> Option<Finding>
     }
     let entries = || status.servers.iter().map(|server| &server.entry);
     let remedy = if entries().any(|it| it.roles.master && it.state == ServerState::Joining) {
-        "wait for those that are joining, and start the backups that they lack"
+        "wait for the servers that are joining, and start the backups that they lack"
     } else if is_none_up {
-        "start some"
+        "start the servers"
     } else {
         "start a server without --no-master"
     };
     let text = if is_none_up { "no server is up" } else { "no master is up" };
-    Some(Finding::new(Concern::NoMaster, Problem, text).remedy(remedy))
+    let finding = Finding::new(Concern::NoMaster, Problem, text).remedy(remedy);
+    Some(if is_none_up { finding.effect(text) } else { finding })
 }
 
 fn recoveries(status: &ClusterStatus, found: &mut Vec<Finding>) {
@@ -85,7 +90,7 @@ fn recoveries(status: &ClusterStatus, found: &mut Vec<Finding>) {
                 .remedy("`ramkeep status` says what it needs")
         } else {
             let text = format!("the recovery of server {id} is under way");
-            Finding::new(Concern::Recovery, Warning, text).remedy("wait for it")
+            Finding::new(Concern::Recovery, Warning, text).remedy("wait until it ends")
         };
         let risk = format!("The data of server {id} is not served until it is recovered.");
         found.push(finding.risk(risk));
@@ -144,20 +149,28 @@ fn servers(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Find
 
 fn segments(status: &ClusterStatus, found: &mut Vec<Finding>) {
     let sum = total(masters(status));
+    let lacks_servers = found.iter().any(|finding| finding.effect.is_some())
+        || status.shortages.iter().any(|it| it.is_now && it.kind == ShortageKind::Backups);
+    let all_lacking = plural::count_with(sum.under_replicated, "segment lacks", "segments lack");
     for report in status.servers.iter().filter_map(|server| server.heartbeat.as_ref()) {
         let id = report.server;
         let stats = report.master.unwrap_or_default();
         if stats.under_replicated > 0 {
-            let text = format!("{} segments of server {id} lack a copy", stats.under_replicated);
-            found.push(
-                Finding::new(Concern::LackingCopies, Warning, text)
-                    .remedy("if that stays, add servers")
-                    .risk(format!("Segments that lack a copy: {}.", sum.under_replicated)),
-            );
+            let verb = if stats.under_replicated == 1 { "lacks" } else { "lack" };
+            let segments = plural::count(stats.under_replicated, "segment");
+            let text = format!("{segments} of server {id} {verb} a copy");
+            let finding = Finding::new(Concern::LackingCopies, Warning, text)
+                .remedy("if that lasts, add a server")
+                .risk(format!("Segments that lack a copy: {}.", sum.under_replicated));
+            // With enough servers, a repair is under way, or something else than a dead server blocks it.
+            let effect = lacks_servers.then(|| format!("{all_lacking} a copy"));
+            found.push(Finding { effect, ..finding });
         }
         if stats.rotten > 0 {
-            let text =
-                format!("{} segments of server {id} are corrupt in its memory", stats.rotten);
+            let text = format!(
+                "server {id} has {} in its memory",
+                plural::count(stats.rotten, "corrupt segment")
+            );
             found.push(
                 Finding::new(Concern::CorruptMemory, Problem, text)
                     .remedy("check that machine's RAM")
@@ -168,35 +181,51 @@ fn segments(status: &ClusterStatus, found: &mut Vec<Finding>) {
     }
 }
 
-fn domains(domains: &Domains, has_master: bool, found: &mut Vec<Finding>) {
+fn domains(domains: &Domains, status: &ClusterStatus, found: &mut Vec<Finding>) {
     if domains.servers.is_empty() {
         return;
     }
     let promise = domains.promise;
-    // Where servers are missing, no spreading of the others makes up for them.
+    // Compare with the servers that are up, because more domains cannot make up for a missing server.
     let replicas = promise.possible.servers;
-    if has_master && promise.possible.domains < replicas {
-        let text = format!(
-            "the data survives the loss of {} failure domains, where its copies would allow \
-             {replicas}",
-            promise.survived.domains
-        );
+    if has_master(status) && promise.possible.domains < replicas {
+        let (concern, text) = match promise.possible.domains {
+            0 => (
+                Concern::SingleDomain,
+                "all backups are in one failure domain, so the data does not survive its loss"
+                    .to_owned(),
+            ),
+            _ => (
+                Concern::FewDomains,
+                format!(
+                    "there are fewer failure domains than copies, so the data survives the loss of \
+                     {} instead of {replicas}",
+                    plural::count(promise.survived.domains, "domain")
+                ),
+            ),
+        };
         let remedy = format!(
-            "spread the servers over {} machines, or name what fails together with --domain",
-            replicas + 1
+            "spread the servers over {} machines, or name their failure domains with --domain",
+            status.settings.replicas + 1
         );
-        let concern =
-            if promise.possible.domains == 0 { Concern::SingleDomain } else { Concern::FewDomains };
         found.push(Finding::new(concern, Warning, text).remedy(&remedy));
     }
     if let Some(why) = promise.shortfall {
         let text = format!(
-            "the data survives the loss of {} servers or {} failure domains, because {why}",
-            promise.survived.servers, promise.survived.domains
+            "the data survives the loss of {} or {}, because {why}",
+            plural::count(promise.survived.servers, "server"),
+            plural::count(promise.survived.domains, "failure domain")
         );
         let risk = format!("{}, because {why}.", domains.sentence());
         let is_in_one = matches!(why, Shortfall::SharedDomain(_)) && promise.survived.domains == 0;
         let concern = if is_in_one { Concern::CopiesInOneDomain } else { Concern::MisplacedCopies };
-        found.push(Finding::new(concern, Warning, text).risk(risk));
+        let repeats: &[Concern] = match why {
+            Shortfall::Recovery(_) => &[Concern::Recovery, Concern::StuckRecovery],
+            Shortfall::Adoption(_) => &[Concern::Adoption],
+            Shortfall::Replicas(_) => &[Concern::LackingCopies],
+            Shortfall::Disk(_) => &[Concern::BadDisk],
+            Shortfall::Unreported(_) | Shortfall::SharedDomain(_) => &[],
+        };
+        found.push(Finding::new(concern, Warning, text).risk(risk).repeating(repeats));
     }
 }

@@ -12,7 +12,7 @@ use crate::failures::{named, without_successor};
 
 /// Runs after the other checks, because its advice depends on their findings.
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
-    // A caller that names the number of servers knows better.
+    // A caller that expects a number of servers may have removed the others on purpose.
     let checkups = evidence.checkups.filter(|_| evidence.expected.servers.is_none());
     let absent = checkups.and_then(|report| report.absent);
     let also_absent = checkups.iter().flat_map(|report| &report.also_absent).copied();
@@ -37,7 +37,11 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     }
     // `--wait-whole` prints only this finding, so it has the remedy too.
     if let Some(id) = absent.filter(|_| is_small(status) && !status.shortages.is_empty()) {
-        let text = format!("without server {id}, the cluster cannot lose a further one");
-        found.push(Finding::new(Concern::ShortageAfterCrash, Warning, text).remedy(&remedy(id)));
+        let text = format!("without server {id}, the cluster cannot lose another server");
+        let finding = Finding::new(Concern::ShortageAfterCrash, Warning, text)
+            .remedy(&remedy(id))
+            .effect("the cluster cannot lose another server")
+            .repeating(&[Concern::ReadOnly, Concern::Unserved, Concern::NoMaster]);
+        found.push(finding);
     }
 }

@@ -65,7 +65,7 @@ fn in_memory(servers: &[(u64, &DiskReport)]) -> Option<Finding> {
         count => format!("{count} servers"),
     };
     let text = format!("the replicas on {who} are in memory (tmpfs), and do not outlive a reboot");
-    let remedy = "put --data on a disk, unless the data can be made again";
+    let remedy = "put --data on a disk, unless you can load the data again";
     Some(Finding::new(Concern::ReplicasInMemory, Warning, text).remedy(remedy))
 }
 
@@ -77,7 +77,7 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
                 disk.error.as_deref().unwrap_or("a sync failed")
             );
             Finding::new(Concern::BadDisk, Problem, text)
-                .remedy("while all other servers are up, stop that one, and start it with an empty directory on \
+                .remedy("while all other servers are up, stop this server, and start it with an empty directory on \
                      a good disk")
                 .risk(format!("Server {id} has a failed disk.")).giving_up_directory_of(Some(ServerId(id)))
         }

@@ -19,6 +19,10 @@ pub struct Finding {
     pub server: Option<ServerId>,
     /// The server whose directory the remedy would give up.
     pub(super) gives_up_directory: Option<ServerId>,
+    /// If a lack of servers causes the finding, its short form for `doctor`. See [`super::brief`].
+    pub(super) effect: Option<String>,
+    /// The kinds of findings that say the same, so that `doctor` omits this one beside any of them.
+    pub(super) repeats: &'static [Concern],
 }
 
 impl Finding {
@@ -31,6 +35,8 @@ impl Finding {
             risk: None,
             server: None,
             gives_up_directory: None,
+            effect: None,
+            repeats: &[],
         }
     }
 
@@ -44,6 +50,14 @@ impl Finding {
 
     pub(super) fn giving_up_directory_of(self, server: Option<ServerId>) -> Self {
         Self { gives_up_directory: server, ..self }
+    }
+
+    pub(super) fn effect(self, text: impl Into<String>) -> Self {
+        Self { effect: Some(text.into()), ..self }
+    }
+
+    pub(super) fn repeating(self, repeats: &'static [Concern]) -> Self {
+        Self { repeats, ..self }
     }
 
     pub(super) fn risk(self, sentence: String) -> Self {

@@ -28,7 +28,8 @@ pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
         let text =
             format!("no running backup has all data of server {server} in a sound directory");
         let remedy = "keep that server running, and bring back or add others";
-        found.push(Finding::new(Concern::LastCopy, Problem, text).remedy(remedy));
+        let effect = format!("{text}; keep that server running");
+        found.push(Finding::new(Concern::LastCopy, Problem, text).remedy(remedy).effect(effect));
     }
     found.extend(awaited_directory(evidence));
 }

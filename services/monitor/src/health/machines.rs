@@ -77,9 +77,10 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
         );
         // No setting lowers the bound of a coordinator.
         let remedy = if all.iter().any(|machine| machine.is_server) {
-            "lower --memory or --replica-memory, keep --data out of tmpfs, or give it more"
+            "give the servers a lower --ram (or --memory and --replica-memory, if you set those), keep \
+             --data out of tmpfs, or provide more RAM"
         } else {
-            "give it more"
+            "provide more RAM"
         };
         (needed > limit)
             .then(|| Finding::new(Concern::Overcommitted, Severity::Problem, text).remedy(remedy))
@@ -96,7 +97,9 @@ pub(super) fn idle_cores(machines: &[Machine]) -> Vec<Finding> {
     let findings = masters.into_values().filter_map(|all| {
         let [Machine { process, report, .. }] = all[..] else { return None };
         let cores = report.cores;
-        let text = format!("{process} is alone on {cores} cores, and its log has one writer");
+        let text = format!(
+            "{process} is alone on {cores} cores, but only one core at a time can write its log"
+        );
         (cores >= 2 * CORES_PER_SERVER).then(|| {
             Finding::new(Concern::IdleCores, Severity::Note, text)
                 .remedy("start it with --instances auto")
@@ -124,7 +127,8 @@ pub(super) fn clocks(machines: &[Machine], checkups: Option<&CheckupReport>) -> 
             offset.as_secs_f64()
         );
         (offset > MAX_CLOCK_OFFSET).then(|| {
-            Finding::new(Concern::WrongClock, Severity::Problem, text).remedy("run NTP on both")
+            Finding::new(Concern::WrongClock, Severity::Problem, text)
+                .remedy("run NTP on both machines")
         })
     });
     findings.collect()
@@ -178,7 +182,7 @@ mod tests {
     #[test]
     fn a_lone_server_on_eight_cores_is_advised_to_have_instances() {
         let machines = [1, 2, 3, 3].map(|boot| server(boot, &[], [0, 0]));
-        let advice = "server 1 is alone on 8 cores, and its log has one writer";
+        let advice = "server 1 is alone on 8 cores, but only one core at a time can write its log";
         assert_eq!(texts(idle_cores(&machines)), [advice]);
     }
 

@@ -5,11 +5,12 @@
 //! 1. [`evaluate`] depends on nothing but its [`Evidence`].
 //! 2. A cluster is *whole* if any one machine may stop, without a loss and without more than the stated
 //!    outage (rule `whole-needs-disks-and-links`). Probes, the dashboard and the alerts ask whether it is
-//!    *ready*. That is the same, except that it overlooks steps of normal work, such as a table being made.
+//!    *ready*. Readiness is the same test, but ignores brief steps of normal work, such as creating a table.
 //! 3. A master counts a replica as lost only when its server list shows the crash. So a report with
 //!    an old list never makes a cluster whole.
 
 mod advice;
+mod brief;
 mod capacity;
 mod checkups;
 mod coordinators;

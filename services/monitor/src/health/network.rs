@@ -2,6 +2,7 @@
 
 use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{ClusterStatus, FailureReport};
+use ramkeep_wire::plural;
 
 use super::finding::Severity::{Problem, Warning};
 use super::finding::{Concern, Finding};
@@ -22,7 +23,7 @@ pub(super) fn check(
         found.push(Finding::new(Concern::FailingLink, Problem, text).remedy(remedy).risk(risk));
     }
     if let Some(why) = &failures.obstacle {
-        let text = format!("the leader takes out no unfit server, because {why}");
+        let text = format!("the leader cannot take out an unfit server, because {why}");
         found.push(Finding::new(Concern::LastingCut, Problem, text));
     }
     for server in &failures.probation {
@@ -35,9 +36,9 @@ pub(super) fn check(
     }
     for entry in &failures.backed_off {
         let text = format!(
-            "{} keeps failing ({} times), so balancing gives it no data for {} s",
+            "{} keeps failing ({}), so balancing gives it no data for {} s",
             named(entry.server),
-            entry.failures,
+            plural::count(entry.failures, "time"),
             entry.left_us.div_ceil(1_000_000)
         );
         let remedy = "check its machine and its link; `ramkeep balance now` ends the wait";

@@ -1,6 +1,7 @@
 //! Checks the processes' own reports, and their authentication.
 
 use ramkeep_wire::ServerId;
+use ramkeep_wire::plural;
 
 use super::evidence::Evidence;
 use super::finding::Severity::{Note, Problem, Warning};
@@ -59,10 +60,12 @@ pub(super) fn reports(processes: &[Process], found: &mut Vec<Finding>) {
         }
         if report.dropped_lines > 0 {
             let text = format!(
-                "{process} has dropped {} lines of its log, {} of them of the audit",
-                report.dropped_lines, report.dropped_audit_lines
+                "{process} has dropped {} of its log, including {} of the audit log",
+                plural::count(report.dropped_lines, "line"),
+                report.dropped_audit_lines
             );
-            let remedy = "see whether the log's disk is full, or its reader stuck";
+            let remedy =
+                "check whether the log's disk is full, or the program that reads the log is stuck";
             found.push(Finding::new(Concern::DroppedLines, Warning, text).remedy(remedy));
         }
     }
@@ -84,7 +87,10 @@ pub(super) fn access(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     if evidence.is_insecure {
         let text =
             "INSECURE: anybody who reaches the cluster may read, change and remove everything";
-        found.push(Finding::new(Concern::Insecure, Warning, text).remedy("use `ramkeep cert`"));
+        found.push(
+            Finding::new(Concern::Insecure, Warning, text)
+                .remedy("make certificates with `ramkeep cert`, and leave out --insecure"),
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks whether the masters that are up serve their tablets, and with how many copies they write.
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, TabletState};
+use ramkeep_wire::{ServerId, plural};
 
 use super::evidence::Evidence;
 use super::finding::Severity::{Detail, Problem, Warning};
@@ -39,10 +39,11 @@ fn unserved(master: ServerId, cause: UnservedCause) -> Finding {
     let finding = match cause {
         // A process that does not answer has a finding of its own.
         UnservedCause::NoAnswer => Finding::new(Concern::Unserved, Detail, text),
-        UnservedCause::NoBackup => Finding::new(Concern::Unserved, Problem, text)
-            .remedy("keep it running, and start another server with a backup"),
+        UnservedCause::NoBackup => Finding::new(Concern::Unserved, Problem, &text)
+            .remedy("keep it running, and start another server with a backup")
+            .effect(format!("{text}; keep it running")),
         UnservedCause::SilentBackup(backup) => Finding::new(Concern::Unserved, Problem, text)
-            .remedy(&format!("if that stays, check server {backup} and the link to it")),
+            .remedy(&format!("if that lasts, check server {backup} and the link to it")),
     };
     finding.risk(format!("Server {master} serves nothing, because it {cause}."))
 }
@@ -53,24 +54,30 @@ fn read_only(
     required: usize,
     lower_minimum_helps: bool,
 ) -> Finding {
+    let needed = plural::count(required, "backup");
     let text = format!(
-        "server {master} serves only reads, because a write needs {required} backups, and it has {working}"
+        "server {master} serves only reads, because a write needs {needed}, and it has {working}"
     );
-    let mut remedy = format!("start {} more", required - working);
+    let mut remedy = format!("start {}", plural::count(required - working, "more server"));
+    let mut effect = format!("writes fail, because they need {needed}, and find {working}");
     if lower_minimum_helps {
-        remedy += &format!(", or allow fewer copies with `ramkeep min-replicas {working}`");
+        let lower = format!("allow fewer copies with `ramkeep min-replicas {working}`");
+        remedy += &format!(", or {lower}");
+        effect += &format!("; to write meanwhile, {lower}");
     }
     Finding::new(Concern::ReadOnly, Problem, text)
         .remedy(&remedy)
+        .effect(effect)
         .risk(format!("Server {master} has too few backups for writes."))
 }
 
 fn degraded(status: &ClusterStatus, evidence: &Evidence<'_>) -> Option<Finding> {
     let replicas = status.settings.replicas;
     let backups = Some(evidence.redundancy?.of_new_writes).filter(|backups| *backups < replicas)?;
-    let effect = format!("writes get at most {} copies instead of {}", backups + 1, replicas + 1);
-    let text = format!("the cluster is degraded: servers are down or sick, so {effect}");
+    let copies = plural::count_with(backups + 1, "copy", "copies");
+    let effect = format!("writes get at most {copies} instead of {}", replicas + 1);
+    let text = format!("servers are down or sick, so the cluster is degraded, and {effect}");
     let finding =
         Finding::new(Concern::Degraded, Warning, text).remedy("bring them back, or add a server");
-    Some(finding.risk(format!("Servers are down or sick, so {effect}.")))
+    Some(finding.risk(format!("Servers are down or sick, so {effect}.")).effect(effect))
 }

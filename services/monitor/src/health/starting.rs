@@ -1,7 +1,7 @@
 //! Decides when a server has completed its start, so that a rolling restart may go on.
 
 use ramkeep_wire::coordinator::ServerState;
-use ramkeep_wire::{ListVersion, ServerId};
+use ramkeep_wire::{ListVersion, ServerId, plural};
 
 use super::copies::lacking_segments;
 use crate::ClusterView;
@@ -27,14 +27,14 @@ pub fn has_started(view: &ClusterView, server: ServerId, list: ListVersion) -> R
             former.server
         ));
     }
-    let lacking =
-        lacking_segments(&view.status, list).ok_or("some servers do not know of this one yet")?;
+    let lacking = lacking_segments(&view.status, list)
+        .ok_or("some servers have not heard of this server yet")?;
     // A degraded cluster lacks copies until more servers start, and those may wait for this one.
     let has_all_possible = view.is_degraded()
         && view.domains.promise.survived.servers >= view.redundancy.of_new_writes.into();
     if lacking == 0 || has_all_possible {
         Ok(())
     } else {
-        Err(format!("{lacking} segments lack a copy"))
+        Err(format!("{} a copy", plural::count_with(lacking, "segment lacks", "segments lack")))
     }
 }

@@ -179,7 +179,7 @@ fn a_change_under_way_delays_the_next_stop_but_fails_no_probe() {
         (after(|it| it.tablets[0].state = TabletState::Assigning), "being assigned"),
         (after(|it| heartbeat(it, 0).list.0 -= 1), "1 has an old server list"),
         (after(|it| it.servers[0].entry.state = ServerState::Crashed), "1 is not recovered"),
-        (after(|it| it.servers.clear()), "no server is up: start some"),
+        (after(|it| it.servers.clear()), "no server is up: start the servers"),
     ] {
         assert!(health.missing().unwrap().contains(fragment), "{health:?}");
         assert_eq!(health.readiness(), Ok(()));
@@ -309,7 +309,7 @@ fn the_verdict_gives_each_risk_once_and_the_most_urgent_first() {
     let verdict = verdict(&view, &[]);
     assert_eq!(verdict.level, Level::Risk);
     let promise = "Data may not survive the loss of one more server, because segments of server 1 \
-                   lack a copy: if that stays, add servers.";
+                   lack a copy: if that lasts, add a server.";
     assert_eq!(
         verdict.reasons,
         ["Segments that lack a copy: 5.", promise, "Coordinator 2 does not follow."]

@@ -1,7 +1,7 @@
 //! Clusters that lack servers: what they serve, and what the operator is told to do.
 
 use ramkeep_wire::checkup::DiskVitals;
-use ramkeep_wire::coordinator::{MappedTable, Tablet};
+use ramkeep_wire::coordinator::{Headroom, HeadroomLimit, MappedTable, Tablet};
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::report::{ProcessReport, TrafficReport};
 use ramkeep_wire::{KeyHash, LogPosition, TableId};
@@ -11,6 +11,7 @@ use super::*;
 use crate::availability::UnservedCause::{NoAnswer, NoBackup, SilentBackup};
 use crate::availability::{Availability, MasterService};
 use crate::dashboard::{self, TableSizes};
+use crate::headroom;
 
 const READ_ONLY: MasterService = MasterService::ReadOnly { working: 1, required: 2 };
 
@@ -139,6 +140,45 @@ fn a_dead_server_is_named_and_a_drain_is_advised_only_if_that_makes_the_cluster_
     assert!(told(&view, HealthCheck::Processes).contains("`ramkeep drain 4`"));
     view.checkups.absent = None;
     assert_eq!(missing(&view), None);
+}
+
+#[test]
+fn the_doctor_gives_a_remedy_only_for_the_dead_server() {
+    let brief = |view: &ClusterView| {
+        let health = evaluate(&Evidence::of_view(view, &[]));
+        [HealthCheck::Processes, HealthCheck::Copies, HealthCheck::Room].map(|it| health.brief(it))
+    };
+    let mut view = cluster("aax", 1);
+    view.status.tablets.clear();
+    view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
+    (0..2).for_each(|at| heartbeat(&mut view.status, at).master = lacking(1));
+    let [processes, copies, room] = brief(&view);
+    assert_eq!(processes, ["server 3 (s3) is down: start it, or another server in its place"]);
+    let degraded = "effect: writes get at most 2 copies instead of 3";
+    assert_eq!(copies[..2], [degraded, "effect: 2 segments lack a copy"]);
+    assert_eq!(room[0], "effect: the cluster cannot lose another server");
+    assert!(!room.concat().contains("few frames"), "{room:?}");
+
+    view.checkups.absent = None;
+    let [_, copies, room] = brief(&view);
+    assert!(copies[0].ends_with("or add a server"), "without a cause, remedies stay: {copies:?}");
+    assert_eq!(room[0], "few frames");
+}
+
+#[test]
+fn a_headroom_that_is_zero_or_unknown_has_a_reason() {
+    let mut view = cluster("aaa", 1);
+    assert!(headroom::text(&view).starts_with("unknown until `ramkeep upgrade finish`"));
+    view.version = ProtocolVersion::NEWEST;
+    view.status.recoveries.push(recovery(false));
+    assert_eq!(headroom::text(&view), "unknown during a recovery");
+    let limit = HeadroomLimit::Memory;
+    view.headroom =
+        Some(Headroom { bytes: 0, objects: Some(0), memory: 0, limit, bytes_until_full: 1 });
+    assert_eq!(
+        headroom::text(&view),
+        "none, because the cluster has no spare memory to ride out a loss"
+    );
 }
 
 #[test]

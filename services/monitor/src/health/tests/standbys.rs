@@ -144,7 +144,9 @@ fn an_adoption_that_cannot_go_on_has_a_remedy() {
     let overfull = Absorbing { excess: GIB, ..copying };
     assert_eq!(stuck(copying, Some("it is copying")), None);
     assert_eq!(stuck(overfull, None), None);
-    assert!(stuck(overfull, Some("no room")).unwrap().contains("no room: if that stays"));
+    let full = stuck(overfull, Some("no room: add a server")).unwrap();
+    assert!(full.contains("(no room)") && full.contains("scans and exports"), "{full}");
+    assert_eq!(full.matches("add a server").count(), 1, "{full}");
     let damaged = stuck(Absorbing { damaged: Some(SegmentId(7)), ..copying }, None).unwrap();
     assert!(damaged.contains("segment 7") && damaged.contains("restart server 2"), "{damaged}");
 }
@@ -195,7 +197,9 @@ fn the_work_that_is_left_falls_with_a_move_and_has_no_time_while_it_is_blocked()
     assert_eq!(page["work_left"][1]["what"], "draining");
 
     view.redundancy.of_new_writes = 0;
-    assert_eq!(WorkLeft::of_repair(&view, &processes), Some(WorkLeft { time: None, ..later }));
+    let degraded = WorkLeft::of_repair(&view, &processes).unwrap();
+    assert_eq!((degraded.bytes, degraded.time), (later.bytes, None));
+    assert!(degraded.to_string().ends_with("waiting for another server to take the copies"));
     moves.obstacle = Some("no room".to_owned());
     assert_eq!(
         WorkLeft::of_drain(from, &view.status, &moves).unwrap().to_string(),
