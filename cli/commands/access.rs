@@ -90,7 +90,7 @@ impl BlockArgs {
         let who = holder(self.name.clone());
         let (text, json) = match blocked {
             true => (
-                format!("{who} is blocked: nobody gets in with a certificate of that name"),
+                format!("{who} is blocked: every certificate with that name is refused"),
                 json!({ "blocked": holder_json(&who) }),
             ),
             false => (format!("{who} is not blocked"), json!({ "unblocked": holder_json(&who) })),

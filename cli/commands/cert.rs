@@ -14,8 +14,8 @@ use serde_json::json;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CertArgs {
-    /// Make the authorities, once for a cluster: one for clients, one for all others. Their
-    /// directory stays where certificates are made, and is copied to no server
+    /// Make the authorities, once for a cluster: one for clients, one for all other roles. Keep their
+    /// directory where you make certificates, and never copy it to a server
     Init(InitArgs),
     /// Make a certificate for a coordinator
     Coordinator(MakeArgs),
@@ -25,7 +25,7 @@ pub(crate) enum CertArgs {
     Client(MakeArgs),
     /// Make a certificate for a person who runs the cluster
     Operator(MakeArgs),
-    /// Make a certificate for a front for Redis clients. It is that of an operator
+    /// Make a certificate for a front for Redis clients. It gives the front an operator's rights
     Resp(FrontCertArgs),
 }
 

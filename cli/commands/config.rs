@@ -55,7 +55,8 @@ impl ShowArgs {
             }
         }
         let Some(kept) = self.of_cluster().await else {
-            let note = "\nNo cluster told its settings; `ramkeep status` says why.";
+            let note =
+                "\nNo cluster answered, so its settings are missing; `ramkeep status` says why.";
             return print(&settings, note, output);
         };
         settings.extend(kept);

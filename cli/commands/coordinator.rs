@@ -214,7 +214,7 @@ impl RunArgs {
         let _claim = claims::claim(Claimant::Coordinator, bound.0, 0, data);
         // A parent warns for all its children.
         if self.parent.is_none() {
-            machine::check_memory(bound, "give it more");
+            machine::check_memory(bound, "provide more RAM");
         }
         if !identity.may_be(Party::coordinator(PeerId(self.id))) {
             return Err(FailureKind::Credentials.with_message(

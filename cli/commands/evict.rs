@@ -1,4 +1,4 @@
-//! `ramkeep table evict`: shows or sets the keys that a full table may lose.
+//! `ramkeep table evict`: shows or sets which keys a full table may evict.
 
 use clap::Args;
 use ramkeep_client::internal::table_usage;

@@ -1,4 +1,4 @@
-//! `ramkeep export`: the objects of a table as lines that `load` takes back.
+//! `ramkeep export`: writes the objects of a table as lines that `load` can read.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
@@ -12,6 +12,7 @@ use ramkeep_command_runtime::save::PartialFile;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_transfer::export::{ExportSource, ExportedObject};
 use ramkeep_transfer::object_lines::{OUTPUT_BUFFER, ObjectLines};
+use ramkeep_wire::plural;
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -46,7 +47,8 @@ impl ExportArgs {
         }
         let objects = self.save(&source).await?;
         let json = json!({ "table": name, "file": file, "objects": objects });
-        Ok(output.line(format!("{objects} objects of {name} into {file}"), &json)?)
+        Ok(output
+            .line(format!("{} of {name} into {file}", plural::count(objects, "object")), &json)?)
     }
 
     /// Writes the file, and returns the number of objects. The file has a temporary name at first,

@@ -12,6 +12,7 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_transfer::load::{
     Format, GivenDialect, LoadOptions, LoadTotals, Quotes, ReadOptions, Spaces,
 };
+use ramkeep_wire::plural;
 use serde_json::json;
 
 use crate::terminal::{Activity, TerminalObserver};
@@ -47,14 +48,15 @@ pub(crate) struct LoadArgs {
     /// The table, made if it isn't there
     #[arg(long, short)]
     table: String,
-    /// Let rows whose keys are their positions overwrite other data [default: such a load fails]
+    /// Let rows whose keys are their line numbers or positions overwrite other data [default: such a load fails]
     #[arg(long, env = "RAMKEEP_LOAD_OVERWRITE")]
     overwrite: bool,
     /// Give each object the version in its line of `scan --json` or `export`. For operators. A
     /// repeated load writes only what is missing, and compares the rest
     #[arg(long)]
     keep_versions: bool,
-    /// With --keep-versions: make every value of 8 bytes a counter, for a scan that marks none
+    /// With --keep-versions: make every value of 8 bytes a counter, for the output of a scan that does not
+    /// mark counters
     #[arg(long)]
     counters: bool,
     /// Store what is readable of the Redis collections that are torn in an export, instead of
@@ -182,7 +184,9 @@ fn report(output: Printer, options: &LoadOptions, totals: &LoadTotals) -> Result
         counts += &format!(", {expired} expired");
     }
     let text = format!(
-        "{rows} rows, {bytes} bytes into {table} in {seconds:.2} s: {rate:.0} rows/s; {counts}"
+        "{}, {} into {table} in {seconds:.2} s: {rate:.0} rows/s; {counts}",
+        plural::count(rows, "row"),
+        plural::count(bytes, "byte")
     );
     Ok(output.line(text, &json)?)
 }

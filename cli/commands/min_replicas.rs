@@ -1,9 +1,10 @@
-//! `ramkeep min-replicas`: shows or sets the fewest backups with which writes go on.
+//! `ramkeep min-replicas`: shows or sets the minimum number of backups that a write needs.
 
 use clap::Args;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::copies::check_min_replicas;
+use ramkeep_wire::plural;
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -25,7 +26,8 @@ impl MinReplicasArgs {
         }
         let minimum = coordinators.redundancy().await?.min_replicas;
         let text = format!(
-            "while servers are down, a write needs at least {minimum} of its {replicas} copies on backups"
+            "while servers are down, a write needs at least {minimum} of its {} on backups",
+            plural::count_with(replicas, "copy", "copies")
         );
         Ok(output.line(text, &json!({ "replicas": replicas, "min_replicas": minimum }))?)
     }

@@ -92,8 +92,8 @@ pub(crate) enum CliCommand {
     /// Stop the whole cluster, so that it can start again on rebooted machines
     ///
     /// Every server seals its replicas and exits, and then every coordinator exits. No recovery
-    /// begins meanwhile. Needs an operator. Fails if a process did not stop well; the others have
-    /// stopped even so.
+    /// begins meanwhile. Needs an operator. Fails if a process did not stop cleanly; the other processes
+    /// are stopped anyway.
     Shutdown(ShutdownArgs),
     /// Make certificates, for clusters of several machines or users
     #[command(subcommand)]
@@ -118,7 +118,7 @@ pub(crate) enum CliCommand {
     ///
     /// Exits with 1 if it finds a problem, and with 0 despite warnings.
     Doctor(DoctorArgs),
-    /// Show recoveries, or give up what can't be recovered
+    /// Show recoveries, or accept the loss of data that cannot be recovered
     #[command(subcommand)]
     Recovery(RecoveryArgs),
     /// Show the versions of the processes, or finish an upgrade
@@ -129,11 +129,11 @@ pub(crate) enum CliCommand {
     /// Clients go on meanwhile. Waits until the server is empty. The drain goes on if this command is
     /// interrupted; `undrain` ends it. Needs an operator.
     Drain(DrainArgs),
-    /// Let a server that drains take tablets and replicas again
+    /// Cancel a drain, so that the server takes tablets and replicas again
     Undrain(UndrainArgs),
-    /// Show or set the fewest copies on backups with which writes go on while servers are down
+    /// Show or set the minimum number of backups that a write needs while servers are down
     MinReplicas(MinReplicasArgs),
-    /// Even out the memory of the masters, or show what moves
+    /// Balance the data across the masters, or show the moves
     #[command(subcommand)]
     Balance(BalanceArgs),
     /// Give a table, or a range of it, to one server while clients go on
@@ -158,7 +158,7 @@ pub(crate) enum CliCommand {
     Find(FindArgs),
     /// Load a file's rows into a table
     Load(LoadArgs),
-    /// Write a table as JSON lines that `load` takes back
+    /// Write a table as JSON lines that `load` can read
     Export(ExportArgs),
     /// Save all tables as they are at one instant, or restore them
     #[command(subcommand)]

@@ -39,7 +39,7 @@ pub(crate) enum ObjectCommand {
     Expire(ExpireArgs),
     /// Keep a key from expiring
     Persist(KeyArgs),
-    /// Show the seconds that a key still lives, or `none`
+    /// Show the seconds until a key expires, or `none`
     Ttl(KeyArgs),
     /// Show the state of a key, and again after each change
     ///
@@ -89,7 +89,7 @@ pub(crate) struct PutArgs {
     /// The value; - reads it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
-    /// Store a value of - as it is
+    /// Store the value - literally, instead of reading standard input
     #[arg(long)]
     literal: bool,
     /// Only if the object has exactly this version
@@ -104,7 +104,7 @@ pub(crate) struct PutArgs {
     /// Let the object expire after this time, such as 30s; without it the object stays
     #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
     ttl: Option<Duration>,
-    /// Let the object expire when the old one would have
+    /// Keep the expiry time of the object that is overwritten
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `ramkeep table list`, `together` and `spread`: show and change where tables lie.
+//! `ramkeep table list`, `together` and `spread`: show and change which masters hold the tables.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

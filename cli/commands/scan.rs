@@ -28,7 +28,7 @@ pub(crate) struct ScanArgs {
 
 #[derive(Clone, Debug, Default, Args)]
 struct ScanFilter {
-    /// Only keys that begin with this; all of a table that is not ordered is still read
+    /// Only keys that begin with this; unless the table is ordered, all its keys are still read
     #[arg(long)]
     prefix: Option<OsString>,
     #[command(flatten)]

@@ -25,18 +25,18 @@ pub(crate) enum TableArgs {
     /// Waits for the transactions that have its keys locked. If one of its servers is down, a
     /// transaction that was committing may be lost in other tables, or stay there in part.
     Drop(TableNameArgs),
-    /// Show all tables, where they lie, and why
+    /// Show all tables, which masters hold them, and why
     List(ConnectArgs),
     /// Show or set the bytes of keys and values that a table may hold
     ///
     /// Each server enforces the share of the quota that matches its share of the table. So a table
     /// with few, large objects can be refused well below its quota.
     Quota(QuotaArgs),
-    /// Show or set the keys that a table may lose when its quota or the memory is full
+    /// Show or set which keys a table may evict when its quota or the memory is full
     ///
-    /// The keys that were not used for the longest time go first. With `none`, writes fail instead.
+    /// The least recently used keys are evicted first. With `none`, writes fail instead.
     Evict(EvictArgs),
-    /// Keep a table on one master with the other such tables, where transactions are faster
+    /// Keep a table on one master with the other tables that are kept together, for faster transactions
     ///
     /// This needs balancing. The cluster spreads a table again when it outgrows that master.
     Together(TableNameArgs),

@@ -73,7 +73,8 @@ async fn raise(coordinators: &CoordinatorClient) -> Result<(), Failure> {
     let begin = Instant::now();
     loop {
         let answered = coordinators.answer(&Request::RaiseVersion(TARGET)).await;
-        let unsure = "the version may rise all the same: do not go back, and run this again";
+        let unsure =
+            "the cluster may still raise its version: downgrade no process, and run this again";
         match answered.map_err(|failure| failure.because(unsure))?.answer {
             Answer::Noted => return Ok(()),
             Answer::Refused(Refused::NotUpgraded(_)) if begin.elapsed() < LEADER_SEARCH_TIMEOUT => {
@@ -139,7 +140,7 @@ impl Versions {
             _ if self.cluster >= TARGET => "the upgrade is finished".to_owned(),
             _ if self.can_finish() => format!(
                 "every process speaks version {TARGET}: `ramkeep upgrade finish` raises the \
-                 cluster to it, and ends the way back"
+                 cluster to it, after which you cannot downgrade"
             ),
             _ if self.has_old() => format!(
                 "start the older processes with version {TARGET}, one at a time; going back works \

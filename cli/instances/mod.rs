@@ -1,7 +1,8 @@
 //! `ramkeep server --instances`: several servers on one machine, as children of one process.
 //!
-//! A child has the arguments of its parent, and hidden flags with its [`Instance`] and the size of all. From those it
-//! works out its own ports, directory and memory. So flags, variables and files of settings all apply as they are.
+//! A child gets the arguments of its parent, and two hidden flags: its [`Instance`], and the size that all
+//! instances share. From these flags, the child computes its own ports, directory and memory. So the parent need
+//! not rewrite any flag, variable or configuration file.
 
 pub(crate) mod directories;
 pub(crate) mod supervisor;

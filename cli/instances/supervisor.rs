@@ -1,13 +1,15 @@
-//! The parent of the instances: starts them, starts them again, and stands for them before systemd.
+//! The parent process of `--instances`. It starts each instance as a child, restarts the children that exit,
+//! and reports their status to systemd.
 //!
 //! # Invariants
-//! 1. A child that ends is started again, unless a signal or `ramkeep shutdown` is stopping them.
-//! 2. If a child's first start fails, all stop: a setting is wrong, which no retry mends. A start lasts until
-//!    the child has joined its cluster, because only the cluster can refuse some settings.
-//! 3. A child that cannot use its directory is an exception, because the other directories may be sound and
-//!    have last copies. The others serve, and the child tries again.
-//! 4. If no child can start, for whatever reasons, all stop.
-//! 5. The parent ends after its last child, and fails if one has not stopped well.
+//! 1. A child that exits is restarted, unless a signal or `ramkeep shutdown` is stopping the instances.
+//! 2. If a child's first start fails, the parent stops all children: a setting is wrong, and no retry can fix
+//!    that. A start lasts until the child has joined its cluster, because only the cluster can refuse some
+//!    settings.
+//! 3. A child that cannot use its directory is the exception to 2, because the other directories may be sound
+//!    and hold last copies. The other children serve, and the parent retries the failed one.
+//! 4. If no child can start, whatever the reasons, the parent stops.
+//! 5. The parent exits after its last child, and fails if a child did not stop cleanly.
 
 use std::cell::{Cell, RefCell};
 use std::os::fd::OwnedFd;
@@ -110,12 +112,12 @@ impl Supervisor {
                 .map_err(|error| Failure::new(error).within(format_args!("instance {number}")));
             let stage = state.stage.take();
             if ending.borrow().is_some() {
-                // An instance that was down has nothing to stop. If it failed the parent, a service manager
-                // would undo a shutdown.
+                // An instance that was down has nothing to stop, so it does not fail the parent. A service
+                // manager would restart a failed parent, and so undo the shutdown.
                 let was_down = state.cannot_start.get() || stage == StartStage::UnusableDirectory;
                 return if was_down { Ok(()) } else { outcome(number, ended?) };
             }
-            // A signal, as for lack of memory, says nothing about the settings.
+            // Death by a signal, such as that of the OOM killer, is no sign of a wrong setting.
             let has_failed = !matches!(ended.as_ref().map(ExitStatus::code), Ok(None | Some(0)));
             if has_failed && stage != StartStage::Joined {
                 state.cannot_start.set(true);
@@ -155,7 +157,7 @@ impl Supervisor {
             .spawn()?;
         loop {
             tokio::select! {
-                // The socket ends with the child, after all that it has said.
+                // The socket closes when the child exits, so the parent first reads all its messages.
                 line = news.next_line() => match line {
                     Ok(Some(line)) => self.hear(instance, &line),
                     Ok(None) | Err(_) => return child.wait().await,
@@ -182,7 +184,7 @@ impl Supervisor {
                     ending.is_none() && ending.replace(Ending::Shutdown).is_none()
                 });
             }
-            Err(error) => tracing::debug!(%error, "an instance has said something unknown"),
+            Err(error) => tracing::debug!(%error, "an instance has sent an unknown message"),
         }
     }
 
@@ -208,7 +210,8 @@ fn pass_on(ending: Option<Ending>, stage: StartStage, child: &Child) {
     }
 }
 
-/// A child that has failed has said why. One that was only starting had no handler for the signal yet.
+/// The parent's result for a child's exit. A failed child has printed its own error. Death by a stop signal
+/// counts as a clean stop, because a child that was still starting had no handler for the signal.
 fn outcome(number: u16, status: ExitStatus) -> Result<(), Failure> {
     let is_stop =
         |signal| [Signal::TERM, Signal::INT, Signal::POWER].iter().any(|it| it.as_raw() == signal);
@@ -216,6 +219,6 @@ fn outcome(number: u16, status: ExitStatus) -> Result<(), Failure> {
         Some(0) => Ok(()),
         Some(code) => Err(Failure::ChildExit(code as u8)),
         None if status.signal().is_some_and(is_stop) => Ok(()),
-        None => Err(Failure::new(format_args!("instance {number} has not stopped well: {status}"))),
+        None => Err(Failure::new(format_args!("instance {number} did not stop cleanly: {status}"))),
     }
 }

@@ -1,8 +1,8 @@
-//! Whether a front is in contact with its cluster.
+//! Tracks whether a front is in contact with its cluster.
 //!
-//! The front asks the leader for the rights twice a second, so those answers show the contact even
-//! while no client sends a command. Commands go on without the coordinators, so a silent leader proves
-//! nothing. The front then opens a connection to the servers of the leader's last list.
+//! The front asks the leader for the clients' rights twice a second. The answers prove the contact, even while
+//! no client sends a command. But a silent leader does not prove that the contact is lost, because commands work
+//! without coordinators. So the front then tries to connect to the servers in the leader's last server list.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};

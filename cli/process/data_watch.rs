@@ -21,10 +21,10 @@ const WARN_INTERVAL: Duration = Duration::from_secs(600);
 pub(crate) const LOST_FILES: &str =
     "its data directory was moved, removed or replaced, so a restart will not find its files";
 
-const SERVER_ADVICE: &str = "this server's replicas end with its process. Unless `ramkeep status` \
+const SERVER_ADVICE: &str = "this server's replicas are lost when its process exits. Unless `ramkeep status` \
     says that it has a last copy, restart it with an empty directory, so that the cluster copies \
     them again";
-const COORDINATOR_ADVICE: &str = "this coordinator's journal ends with its process. While most \
+const COORDINATOR_ADVICE: &str = "this coordinator's journal is lost when its process exits. While most \
     other coordinators run with their directories, restart it with an empty directory and without \
     --new-cluster, so that its group adds it again";
 

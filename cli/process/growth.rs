@@ -1,11 +1,11 @@
-//! Holds back the growth of a frame file until its cluster is known to be one that this build runs.
+//! Delays enlarging a frame file until a coordinator of the frames' own cluster has answered.
 //!
-//! Frames from before the first release have the released format, so a server cannot tell them from
-//! its own. No cluster of a release has their id. Their data can only be exported by the program
-//! that wrote them, and that program refuses a file that has grown.
+//! Frames from before the first release have the same format as released ones, so a server cannot recognise
+//! them. Only the program that wrote such frames can export their data, and it refuses a file that has grown.
+//! No released coordinator has their cluster id, so an answer proves that the frames are safe to enlarge.
 //!
 //! # Invariants
-//! 1. Waiting costs nothing: a server does no work before a coordinator of its cluster answers.
+//! 1. The delay costs nothing, because a server does no work before a coordinator of its cluster answers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

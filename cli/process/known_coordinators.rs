@@ -1,8 +1,9 @@
-//! Remembers in a server's directory where the coordinators are, so that the server finds them after a
-//! restart even if all that `--coordinators` names were replaced.
+//! Stores the coordinators' addresses in a server's directory. The server then finds the coordinators after a
+//! restart, even if every coordinator that `--coordinators` names has been replaced.
 //!
-//! The file has two lines: the value of that flag, and the further addresses. It counts only while the
-//! flag keeps that value. So a directory that is copied to another cluster never contacts the first.
+//! The file has two lines: the value of `--coordinators`, and the further addresses. The server ignores the file
+//! once the flag has another value. So a server whose directory was copied to another cluster never contacts the
+//! original cluster.
 
 use std::fs;
 use std::io::{self, Write};

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. The seal never waits for a coordinator. After SIGPWR it begins at once.
-//! 2. An operator is told that the server has stopped only after the seal.
+//! 2. `ramkeep shutdown` learns that the server has stopped only after the seal.
 //! 3. The replicas of other masters are sealed before the server saves its own log, which can take long.
 //! 4. A stop succeeds only if the directory has all last copies (rule `keep-the-last-copy`).
 
@@ -14,6 +14,7 @@ use ramkeep_command_runtime::{Failure, StopSignal};
 use ramkeep_coordinator_client::shell::CrashHold;
 use ramkeep_rpc::{Address, Identity, StopRequests, clock};
 use ramkeep_server::core::LastHoldings;
+use ramkeep_wire::plural;
 use ramkeep_wire::stop::{StopResponse, Storage};
 
 use super::data_watch::LOST_FILES;
@@ -145,8 +146,9 @@ fn loss(last: &Holdings, why: &str) -> String {
         );
     };
     let mut text = format!(
-        "cannot save the last copy of {copies}: {why}. Up to {objects} objects of this server are \
-         LOST, unless its former backups return with their directories"
+        "cannot save the last copy of {copies}: {why}. Up to {} \
+         LOST, unless its former backups return with their directories",
+        plural::count_with(objects, "object of this server is", "objects of this server are")
     );
     if !copies.in_directories.is_empty() {
         text += &format!(". For the data of the other servers, {RESCUE}");

@@ -1,8 +1,8 @@
 //! `--stay-stopped`: keeps `ramkeep shutdown` in force under a supervisor that restarts every process that
 //! exits, as a `StatefulSet` of Kubernetes does.
 //!
-//! The stopped process replaces itself by one that only waits for a signal. That frees its memory, ports and
-//! directory, and ends its connections, which `ramkeep shutdown` takes for the exit.
+//! The stopped process calls `exec` to become a process that only waits for a signal. This frees its memory,
+//! ports and directory. It also closes its connections, so `ramkeep shutdown` sees the process as exited.
 
 use clap::Args;
 use ramkeep_command_runtime::{CredentialArgs, Failure, StopSignals};

@@ -1,6 +1,6 @@
 //! Reports the state of a `Type=notify` unit to systemd. Does nothing without systemd.
 //!
-//! An instance reports to its parent instead, whose socket is its standard input.
+//! A child of `--instances` reports to its parent instead, through the socket that is its standard input.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

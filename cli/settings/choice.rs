@@ -1,7 +1,7 @@
 //! Chooses the source of each flag of one command line, and writes the flags that variables and the
-//! file set into that line. So the parser checks all settings alike, wherever they come from.
+//! file set into that line. The parser then checks all settings alike, wherever they come from.
 //!
-//! So the line is parsed twice: leniently, to see what was typed, and strictly once it is complete.
+//! The line is parsed twice: leniently, to see what was typed, and strictly once it is complete.
 //!
 //! ```text
 //!  typed         ramkeep server --certificate tls
@@ -13,7 +13,7 @@
 //!
 //! # Invariants
 //! 1. Of two settings that exclude each other, the one from the weaker source is left out. Two from
-//!    the same source are both passed on, to be refused.
+//!    the same source are both passed on, so that the parser refuses them.
 //! 2. A switch that is off excludes nothing. A switch that is neither on nor off is refused.
 //! 3. Only the command line lets `--insecure` win over a key or a certificate.
 

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Every key is the name of a flag, so that a typo is noticed.
-//! 2. No value is guessed: bytes of an unknown encoding may stand in comments only.
+//! 2. Bytes of an unknown encoding are accepted only in comments, so that no value is misread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,8 @@
 //! This applies to every long flag: `--key-file` is `key-file` in the file and `RAMKEEP_KEY_FILE`
 //! in the environment. A top-level key of the file applies to every command with that flag. A table
 //! named after a command applies to that command only, and wins. An unknown name is refused, so
-//! that typos are noticed. An unknown variable causes only a warning: others set variables too.
+//! that typos are noticed. An unknown variable causes only a warning, because other programs may set
+//! variables with the same prefix.
 
 mod choice;
 pub(crate) mod cluster;

@@ -1,4 +1,5 @@
-//! The RAM and the disk space that the processes of one machine plan with, so that a new server takes only what is left.
+//! Records how much RAM and disk space each process of a machine plans to use, so that a new server takes only
+//! what is left.
 //!
 //! A process states its *claim* as the name of an abstract socket, such as `ramkeep-ram/server/4096/4700/65024/9f3c…/812/51`:
 //! its role, its RAM and its frames in MiB, their device, its directory, its pid, and the cgroups that limit it. Every user can
@@ -7,7 +8,7 @@
 //!
 //! # Invariants
 //! 1. A server reads the claims and makes its own under one lock, so that no RAM is promised twice.
-//! 2. A claim for the reader's own directory does not count. It is that of a killed process, which keeps its sockets
+//! 2. A claim for the reader's own directory does not count. It belongs to a killed predecessor, which keeps its sockets
 //!    until the kernel has freed its memory.
 
 use std::io;

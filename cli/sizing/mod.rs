@@ -10,8 +10,8 @@
 //! | none | used, without a record | the memory for which its frames were made, within the limit |
 //!
 //! # Invariants
-//! 1. A used directory is never refused for its size, because others may need its replicas.
-//! 2. A lower limit does not change the record, so the size comes back with the limit.
+//! 1. A used directory is never refused for its size, because other servers may need its replicas.
+//! 2. A lower limit does not change the record, so the server regains its size when the limit is raised.
 
 pub(crate) mod claims;
 pub(crate) mod record;
@@ -225,7 +225,9 @@ impl Budget {
             Size(shape.segment_size)
         );
         if self.is_used {
-            tracing::warn!("{why}: it starts for the sake of its replicas, and may take more");
+            tracing::warn!(
+                "{why}: it starts anyway, because other servers may need its replicas, and may exceed that RAM"
+            );
             return Ok((shape, sizes));
         }
         Err(Failure::usage(format_args!(

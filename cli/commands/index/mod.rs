@@ -13,6 +13,7 @@ use ramkeep_command_runtime::survey::copying_after_takeover;
 use ramkeep_command_runtime::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::indexes::{BY_KEY, SortedBy, dotted};
+use ramkeep_wire::plural;
 use serde_json::{Value, json};
 
 /// Number of objects sampled to detect a field that will not sort as expected.
@@ -49,14 +50,14 @@ pub(crate) struct CreateIndexArgs {
     /// The field, or the column of a loaded file [default: the index's name]
     #[arg(long)]
     field: Option<String>,
-    /// Take a text that is a number for that number, as a column of a CSV file needs it
+    /// Index a text such as "42" as a number, which the columns of a CSV file need
     #[arg(long)]
     numeric: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ListIndexesArgs {
-    /// Only those of this table
+    /// Only the indexes of this table
     table: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -221,8 +222,10 @@ impl CreateIndexArgs {
             let names = values.first()?.as_object().map(|all| Vec::from_iter(all.keys().cloned()));
             let has = names
                 .map_or("is no JSON object".to_owned(), |all| format!("has {}", all.join(", ")));
-            let text =
-                format!("none of {} objects has the field {field}; the first {has}", values.len());
+            let text = format!(
+                "the field {field} is missing from a sample of {}; the first object {has}",
+                plural::count(values.len(), "object")
+            );
             Some(("field_missing", text))
         } else if self.numeric {
             let text = format!(

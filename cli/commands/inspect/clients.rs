@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use ramkeep_command_runtime::{Columns, Failure, Printer};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
+use ramkeep_wire::plural;
 use serde_json::json;
 
 use super::{InspectArgs, Servers, age, client_cells, unexpected};
@@ -48,7 +49,11 @@ pub(crate) async fn clients(args: &InspectArgs, output: Printer) -> Result<(), F
     }
     let text = match total {
         0 => "no client is connected to a master".to_owned(),
-        _ => format!("{columns}{} of {total} connections, the busiest first", all.len()),
+        _ => format!(
+            "{columns}{} of {}, the busiest first",
+            all.len(),
+            plural::count(total, "connection")
+        ),
     };
     Ok(output.line(text, &json!({ "connections": total, "clients": rows }))?)
 }

@@ -2,6 +2,7 @@
 
 use ramkeep_command_runtime::{Columns, Failure, Printer};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse, SLOW_US};
+use ramkeep_wire::plural;
 use serde_json::json;
 
 use super::{InspectArgs, Servers, age, client_cells, unexpected};
@@ -66,8 +67,9 @@ pub(crate) async fn slow(args: &InspectArgs, output: Printer) -> Result<(), Fail
     let text = match total {
         0 => format!("no running master has taken {slow_ms} ms for an answer"),
         _ => format!(
-            "{columns}{shown} of the last {total} batches that took {slow_ms} ms or more. Replies \
-             wait for backups, or for their master's lease."
+            "{columns}{shown} of the last {} that took {slow_ms} ms or more. Replies \
+             wait for backups, or for their master's lease.",
+            plural::count_with(total, "batch", "batches")
         ),
     };
     Ok(output.line(text, &json!({ "threshold_us": SLOW_US, "slow": rows }))?)

@@ -60,7 +60,7 @@ const MAX_HOLDER_NAME: usize = 100;
 pub(crate) struct LockArgs {
     #[command(flatten)]
     object: ObjectArgs,
-    /// How long the lock outlasts a holder that dies
+    /// How long the lock stays held after its holder dies
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time_to_live, env = "RAMKEEP_LOCK_TTL")]
     ttl: Duration,
     /// Exit with 4 if the lock is not free within this time

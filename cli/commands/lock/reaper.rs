@@ -5,8 +5,7 @@
 //! ```
 //!
 //! A process that gets SIGKILL cannot clean up. The kernel can kill its children then, but not theirs, so
-//! the programs of a shell script would run on. The reaper adopts all orphans of the command, and sees the
-//! end of `lock` as the end of its socket.
+//! the programs of a shell script would run on. The reaper adopts all orphans of the command, and notices the death of `lock` when its socket closes.
 //!
 //! The socket is the reaper's standard input. It carries the command's standard input, a line with a
 //! [`Launch`], and then one byte for each signal to relay.

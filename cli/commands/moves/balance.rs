@@ -1,4 +1,4 @@
-//! `ramkeep balance`: whether the leader evens out the masters, and what moves.
+//! `ramkeep balance`: turns balancing on or off, and shows the moves.
 
 use clap::{Args, Subcommand};
 use ramkeep_command_runtime::output::printable;
@@ -16,11 +16,11 @@ pub(crate) enum BalanceArgs {
     Status(BalanceTarget),
     /// Let the leader keep the masters about equally full and busy; this is the default
     On(BalanceTarget),
-    /// Begin no more moves to even out the masters; drains go on
+    /// Stop balancing the masters; drains continue
     Off(BalanceTarget),
     /// Wait until the masters are about equally full; if balancing is off, it runs until then
     Now {
-        /// Return when the leader has begun
+        /// Return as soon as balancing has begun
         #[arg(long)]
         no_wait: bool,
         #[command(flatten)]

@@ -23,7 +23,7 @@ pub(crate) struct MoveArgs {
     /// stand for all hashes that begin so: 8-f is the upper half
     #[arg(long, value_name = "FIRST-LAST", default_value = "0-f")]
     range: HashRange,
-    /// The id of the server that gets them
+    /// The id of the server that gets the tablets
     #[arg(long, value_name = "ID")]
     to: u64,
     /// Return when the move has begun; all of the range must be on one server

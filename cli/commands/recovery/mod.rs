@@ -43,7 +43,7 @@ pub(crate) enum RecoveryArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptLoss {
-    /// The crashed server whose log is incomplete, and whose own directory is back or lost
+    /// The crashed server whose log is incomplete. First start it with its directory, unless that is lost
     server: u64,
     /// The dead servers whose frames are lost
     #[arg(long, value_name = "SERVERS", value_delimiter = ',')]

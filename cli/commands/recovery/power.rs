@@ -125,8 +125,8 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
         }
         true => Ok(()),
         false => Err(FailureKind::Timeout.with_message(
-            "the leader has not found the end of every log yet; see `ramkeep recovery list`, and \
-             run this again, or allow a longer --deadline",
+            "the leader has not found the end of every log yet; run this again with a longer --deadline \
+                 (`ramkeep recovery list` shows the progress)",
         )),
     }
 }

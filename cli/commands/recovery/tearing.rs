@@ -1,4 +1,4 @@
-//! Whether giving up a loss can tear a transaction, and the warning that says why.
+//! Warns if accepting a loss can *tear* a transaction: keep some of its changes, and lose others.
 //!
 //! # Invariants
 //! 1. A commit waits until its locks are synced, but not for a slow, failed or missing disk. Only the

@@ -4,6 +4,7 @@ use ramkeep_command_runtime::output::escaped;
 use ramkeep_coordinator::rescue::{DiscardedEra, Rescue, lost};
 use ramkeep_coordinator::shell::rescue::Prepared;
 use ramkeep_wire::ServerId;
+use ramkeep_wire::plural;
 use serde_json::json;
 
 pub(super) fn text(prepared: &Prepared, done: bool) -> String {
@@ -20,16 +21,16 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
         lines.push(format!("taken from the server at {source}: the decisions that it has kept"));
     }
     lines.push(format!(
-        "the new group begins at slot {}, with {} servers and {} tables",
+        "the new group begins at slot {}, with {} and {}",
         rescue.slot,
-        rescue.servers,
-        rescue.tables.len()
+        plural::count(rescue.servers, "server"),
+        plural::count(rescue.tables.len(), "table")
     ));
     lines.push(format!("given up for good: coordinators {}", others.join(", ")));
     if rescue.taken > 0 {
         lines.push(format!(
-            "treated as decided: the last {} slots, which this coordinator had accepted",
-            rescue.taken
+            "treated as decided: the last {}, which this coordinator had accepted",
+            plural::count(rescue.taken, "slot")
         ));
     }
     if !rescue.holes.is_empty() {

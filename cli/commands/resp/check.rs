@@ -11,6 +11,7 @@ use ramkeep_resp::core::collections::{
     CheckFailure, CollectionFinding, CollectionState, database_tables,
 };
 use ramkeep_transfer::collections::{damage_text, open_collections};
+use ramkeep_wire::plural;
 use serde_json::{Map, Value, json};
 
 #[derive(Clone, Debug, Args)]
@@ -108,8 +109,11 @@ impl CheckTotals {
 
     fn print(&self, output: Printer) -> io::Result<()> {
         let mut text = format!(
-            "{} collections: {} damaged, {} repaired; {} elements are gone",
-            self.collections, self.damaged, self.repaired, self.lost
+            "{}: {} damaged, {} repaired; {} gone",
+            plural::count(self.collections, "collection"),
+            self.damaged,
+            self.repaired,
+            plural::count_with(self.lost, "element is", "elements are")
         );
         if self.unbalanced > 0 {
             text += &format!("; whole but unbalanced: {}", self.unbalanced);

@@ -9,6 +9,7 @@ use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_resp::shell::copy::{Copied, CopyOmissions, CopyOptions, RedisSource, SourceTls};
 use ramkeep_resp::shell::{Front, FrontSettings};
+use ramkeep_wire::plural;
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -19,7 +20,7 @@ pub(super) struct CopyArgs {
     /// Replace the keys that the cluster has already, instead of keeping them
     #[arg(long)]
     replace: bool,
-    /// Copy the fields of hashes that expire as permanent ones
+    /// Copy hash fields that have a time to live as permanent fields
     #[arg(long)]
     persist_fields: bool,
     /// Of a Redis Cluster, copy only the node in the URL instead of all masters
@@ -43,13 +44,17 @@ fn warn_of(omissions: &CopyOmissions, output: Printer) {
         output.warn("left_behind", why);
     }
     if let count @ 1.. = omissions.evicted_by_source {
-        let why = format!("Redis has evicted {count} keys during the copy, which may lack them");
+        let why = format!(
+            "Redis has evicted {} during the copy, so the copy may be incomplete",
+            plural::count(count, "key")
+        );
         output.warn("evicted", &why);
     }
     if let count @ 1.. = omissions.evicted_by_cluster {
         let why = format!(
-            "the cluster has evicted {count} keys of these databases during the copy; to keep all, raise their \
-             `ramkeep table quota` or add memory, and run the copy again"
+            "the cluster has evicted {} of these databases during the copy; to keep all, raise their \
+             `ramkeep table quota` or add memory, and run the copy again",
+            plural::count(count, "key")
         );
         output.warn("evicted", &why);
     }
@@ -93,7 +98,10 @@ impl CopyArgs {
                     });
                 }
             }
-            bar.set_message(format!("{} keys are copied", counts[0]));
+            bar.set_message(format!(
+                "{} copied",
+                plural::count_with(counts[0], "key is", "keys are")
+            ));
         };
         let ended = front.copy(&source, options, &mut on_event).await;
         drop(bar);
@@ -101,13 +109,15 @@ impl CopyArgs {
         let seconds = began.elapsed().as_secs_f64();
         let omissions = ended.map_err(|why| {
             Failure::new(why).because(format_args!(
-                "{copied} keys were copied; mend that, and run the copy again"
+                "{} copied; mend that, and run the copy again",
+                plural::count_with(copied, "key was", "keys were")
             ))
         })?;
         warn_of(&omissions, output);
         let evicted = omissions.evicted_by_source + omissions.evicted_by_cluster;
         let text = format!(
-            "{copied} keys copied in {seconds:.2} s; {kept} were there and are kept, {failed} failed, {evicted} were evicted"
+            "{} copied in {seconds:.2} s; {kept} kept as found in the cluster, {failed} failed, {evicted} evicted",
+            plural::count(copied, "key")
         );
         output.line(
             text,
@@ -116,7 +126,8 @@ impl CopyArgs {
         match failed {
             0 => Ok(()),
             _ => Err(Failure::new(format_args!(
-                "{failed} keys are not copied; the warnings name them"
+                "{} not copied; see the warnings above",
+                plural::count_with(failed, "key is", "keys are")
             ))),
         }
     }

@@ -46,8 +46,8 @@ const CONNECTIONS_DIVISOR: u64 = 8;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct FrontArgs {
-    /// Where Redis clients connect. Other users and machines need TLS, and the front a --certificate, or
-    /// else --allow-plaintext
+    /// Where Redis clients connect. For clients of other users or machines, give the front a
+    /// --certificate for TLS, or use --allow-plaintext
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379", value_parser = tcp, env = "RAMKEEP_RESP_LISTEN")]
     listen: (String, u16),
     /// File of `ramkeep resp password`, for clients that log in with AUTH. A change needs no restart
@@ -57,8 +57,8 @@ pub(super) struct FrontArgs {
     /// data. Needs --passwords
     #[arg(long)]
     allow_plaintext: bool,
-    /// Let no command wait for a disk. A power failure of the whole cluster can then undo the transactions of
-    /// the last --sync-every, each as a whole. That suits caches and queues
+    /// Answer commands without waiting for a disk. A power failure of the whole cluster can then undo the
+    /// transactions of the last --sync-every, each as a whole. That suits caches and queues
     #[arg(long)]
     fast_commits: bool,
     /// Store a string of over 32 KiB in pieces when APPEND, SETBIT, SETRANGE or BITFIELD changes it. Such
@@ -211,7 +211,7 @@ async fn until_replaced(coordinators: Rc<CoordinatorClient>) -> Failure {
         sleep(REFRESH_INTERVAL).await;
     }
     Failure::new(
-        "another cluster has taken the place of this front's own: start the front again to serve that one",
+        "another cluster has replaced this front's cluster: restart the front to serve the new one",
     )
 }
 
@@ -271,7 +271,7 @@ impl FrontArgs {
             && !listener.local_addr().map_err(failed)?.ip().is_loopback()
         {
             tracing::warn!(
-                "no other machine gets in, because the front has no --certificate from `ramkeep cert resp`"
+                "no other machine can connect, because the front has no --certificate from `ramkeep cert resp`"
             );
         }
         tokio::net::TcpListener::from_std(listener).map_err(failed)

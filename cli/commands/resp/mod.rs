@@ -36,13 +36,13 @@ pub(crate) struct RespArgs {
 enum RespSubcommand {
     /// Find damaged hashes, lists, sets and sorted sets, as after an accepted loss
     ///
-    /// It says what each has lost, and changes nothing without --repair. Fronts may go on running.
-    /// Exits with 5 if a collection is damaged and not repaired.
+    /// The command reports what each collection has lost, and changes nothing without --repair. Fronts may go
+    /// on running. Exits with 5 if a collection is damaged and not repaired.
     Check(CheckArgs),
     /// Copy the keys of a running Redis or Valkey into the cluster
     ///
-    /// It only reads there. Each key is copied as it is when its turn comes, so stop the writers first.
-    /// Exits with 5 if a key could not be copied; the others are copied even so.
+    /// The command only reads from the source. Each key is copied as it is when its turn comes, so stop the
+    /// writers first. Exits with 5 if a key could not be copied; the others are copied even so.
     Copy(CopyArgs),
     /// Set a user's password, which is read from standard input, in the file of --passwords
     Password(PasswordArgs),

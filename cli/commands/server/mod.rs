@@ -54,7 +54,8 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_delimiter = ',', value_name = "ADDRESSES", required = true)]
     listen: Vec<Address>,
     /// Where others reach the first address of --listen, as host:port; port 0 is the port of
-    /// --listen [default: that address; for 0.0.0.0, the one that leads to the coordinators]
+    /// --listen [default: that address; for 0.0.0.0, the local address of the route to the
+    /// coordinators]
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::advertise)]
     advertise: Option<Address>,
     /// The cluster's coordinators, as host:port,... [default: 127.0.0.1:7100 to 7102]

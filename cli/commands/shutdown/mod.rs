@@ -3,8 +3,8 @@
 //! # Invariants
 //! 1. Nothing is stopped until every process that answers has shown that this operator may stop it.
 //! 2. The leader declares no crash from before the first server stops until it stops itself.
-//! 3. The cluster keeps nothing of this command. If it is killed, the hold ends by itself, and the
-//!    servers that have stopped count as crashed.
+//! 3. The cluster stores nothing about this command. If the command is killed, the leader soon declares crashes
+//!    again, and the servers that have stopped count as crashed.
 //! 4. A process is reported as stopped only when it has exited.
 
 mod last_copies;
@@ -36,7 +36,7 @@ const MAX_NAMED: usize = 8;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShutdownArgs {
-    /// Stop although objects end with their servers, as with --replicas 0
+    /// Stop even if data is lost when its server exits, as with --replicas 0
     #[arg(long)]
     discard_data: bool,
     #[command(flatten)]
@@ -102,7 +102,7 @@ async fn connect_all(
 fn check_replicas(args: &ShutdownArgs, status: &ClusterStatus) -> Result<(), Failure> {
     if status.settings.replicas == 0 && status.tables > 0 && !args.discard_data {
         return Err(FailureKind::Rejected.with_message(
-            "the cluster has --replicas 0, so its objects would end with its servers; nothing was \
+            "the cluster has --replicas 0, so its objects would be lost when its servers exit; nothing was \
              stopped. Save them with `ramkeep snapshot create`, and pass --discard-data",
         ));
     }
@@ -181,7 +181,7 @@ fn report(stopped: &[StoppedProcess], output: Printer) -> Result<(), Failure> {
         Vec::from_iter(advice.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
     let advice = advice.join(", and ");
     Err(Failure::new(format_args!(
-        "{} did not stop well, and the other processes have stopped; {advice}",
+        "{} did not stop cleanly, and the other processes have stopped; {advice}",
         named(bad)
     )))
 }

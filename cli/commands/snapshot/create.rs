@@ -23,14 +23,14 @@ use crate::terminal::{Activity, TerminalObserver};
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     place: LocationArgs,
-    /// A name for the snapshot, which --snapshot takes like its id
+    /// A name for the snapshot, which you can give to --snapshot instead of its id
     #[arg(long, value_parser = parse_name, env = "RAMKEEP_SNAPSHOT_NAME")]
     name: Option<String>,
     /// Share the files of the previous snapshot if their lengths are right, without reading them
     #[arg(long)]
     trust_lengths: bool,
-    /// If the location is too slow for the writes of a master, they wait for it at most this long at a
-    /// time, and then the snapshot fails
+    /// The longest time for which a slow location may delay a master's writes. After a longer delay, the
+    /// snapshot fails
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = write_delay)]
     max_write_delay: Duration,
     #[command(flatten)]
@@ -73,8 +73,8 @@ impl CreateArgs {
         drop(activity);
         let manifest = manifest.map_err(failure)?;
         if manifest.tables.is_empty() {
-            let text = "the cluster has no tables, so this snapshot is empty; if it takes the place \
-                        of a lost one, `ramkeep snapshot restore` names that one's snapshot";
+            let text = "the cluster has no tables, so this snapshot is empty; if the cluster replaces a lost cluster, `ramkeep snapshot \
+                 restore` names the lost cluster's snapshot";
             output.warn("empty", text);
         }
         report(output, &label, &manifest, &taken, start)

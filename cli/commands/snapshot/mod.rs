@@ -31,7 +31,7 @@ pub(crate) enum SnapshotArgs {
     Verify(VerifyArgs),
     /// Make tables from a snapshot, in this or any other cluster
     ///
-    /// The tables are filled under other names, and get their own when all are complete. If the
+    /// The tables are filled under other names, and are renamed when all are complete. If the
     /// command is interrupted, run it again.
     Restore(RestoreArgs),
     /// Remove old snapshots, and the files that no other snapshot needs

@@ -10,6 +10,7 @@ use ramkeep_monitor::traffic::Rates;
 use ramkeep_monitor::verdict::{Level, Verdict, server_state, verdict};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::plural;
 use ramkeep_wire::report::TrafficReport;
 use serde_json::{Value, json};
 
@@ -110,7 +111,10 @@ impl ClusterLoad {
             String::from_iter(self.verdict.reasons.iter().map(|reason| format!("{reason}\n")));
         let headline = self.headline();
         let throughput = self.throughput();
-        format!("{headline}\n{reasons}\n{columns}{throughput} operations a second")
+        format!(
+            "{headline}\n{reasons}\n{columns}{} a second",
+            plural::count(throughput, "operation")
+        )
     }
 
     pub(super) fn json(&self) -> Value {

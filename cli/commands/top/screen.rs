@@ -12,6 +12,7 @@ use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlt
 use crossterm::{execute, queue};
 use ramkeep_command_runtime::{Failure, StopSignals, one_line};
 use ramkeep_monitor::verdict::Level;
+use ramkeep_wire::plural;
 use tokio::time::sleep;
 
 use super::load::{ClusterLoad, Sampler};
@@ -210,7 +211,7 @@ impl Screen {
 fn chart(history: &VecDeque<u64>, width: usize) -> Vec<String> {
     let inner = width.saturating_sub(2);
     let title = match history.front() {
-        Some(last) => format!(" {last} operations a second "),
+        Some(last) => format!(" {} a second ", plural::count(last, "operation")),
         None => " measuring ".to_owned(),
     };
     let shown = || history.iter().copied().take(inner).rev();

@@ -109,7 +109,7 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     keys("index drop z latitude");
     keys("index create z latitude --numeric");
     assert!(run("find z latitude --from 5,5").stderr().contains("is no number"));
-    assert!(run("index create z typo").stderr().contains("has the field typo"));
+    assert!(run("index create z typo").stderr().contains("the field typo is missing"));
 
     keys("move z --range 0000000000000000-7fffffffffffffff --to 3");
     let place = place.path().to_str().unwrap();

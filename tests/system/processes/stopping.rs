@@ -159,7 +159,7 @@ fn shutdown_warns_of_tmpfs_and_names_a_server_that_does_not_answer() {
     assert_eq!(outcomes(&done), wanted);
     let said = done.stderr();
     assert!(said.contains(r#""warning":"in_memory""#), "{said}");
-    assert!(said.contains("server 2 did not stop well"), "{said}");
+    assert!(said.contains("server 2 did not stop cleanly"), "{said}");
     // `up` stops what is left.
     assert_eq!(exit_status(&mut cluster.up.process).code(), Some(0));
     assert!(is_gone(paused));

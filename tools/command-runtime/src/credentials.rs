@@ -26,7 +26,7 @@ pub struct CredentialArgs {
     /// Only for trusted networks. Set it on all processes and clients, or on none
     #[arg(long)]
     pub insecure: bool,
-    /// The fastest way to processes of this user on this machine: tcp, unix, shm
+    /// The fastest transport to use with processes of this user on this machine: tcp, unix, shm
     #[arg(long, default_value_t)]
     pub transport: Transport,
 }

@@ -89,7 +89,9 @@ impl Obstacle {
 
     fn advice(self) -> Option<&'static str> {
         Some(match self {
-            Self::ConnectionRefused => "`ramkeep up` starts one, --coordinators names another",
+            Self::ConnectionRefused => {
+                "start one with `ramkeep up`, or name yours with --coordinators"
+            }
             Self::Unreachable | Self::Silence => {
                 "check --coordinators, the network, and that the coordinators run"
             }

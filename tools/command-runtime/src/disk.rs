@@ -31,8 +31,8 @@ pub(crate) fn replica_memory_bytes(setting: SizeOrAuto, memory: u64, segment_siz
 /// How a backup uses the disk under `--data`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct DiskArgs {
-    /// A power failure without warning loses about the writes of this time. 0: sync each write
-    /// before it is acknowledged
+    /// How often backups sync. A sudden power failure loses about this much of the latest writes.
+    /// 0: sync each write before it is acknowledged
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = sync_every)]
     pub sync_every: Duration,
     /// The time that a server has to seal its replicas when it stops. Masters slow down so that the

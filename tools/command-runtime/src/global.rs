@@ -14,10 +14,10 @@ pub struct Global {
     /// TOML file with flags under their own names
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Say more on standard error
+    /// Log more on standard error
     #[arg(long, short, global = true)]
     pub verbose: bool,
-    /// What to say on standard error, as in info,ramkeep_master=debug
+    /// What to log on standard error, as in info,ramkeep_master=debug
     #[arg(long, global = true, value_name = "FILTER")]
     pub trace: Option<String>,
     /// The form of the lines on standard error

@@ -90,7 +90,7 @@ pub fn warn_if_in_memory(directory: &Path) -> bool {
         tracing::warn!(
             ?directory,
             "--data is in memory (tmpfs) and does not outlive a reboot: put it on a disk, unless \
-             the data can be made again"
+             you can load the data again"
         );
     }
     is_in_memory
@@ -104,16 +104,16 @@ pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: 
     if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
         tracing::warn!(
             "the frames need up to {frames}, but the file system of {} has {room}, so writes will \
-             be refused early: enlarge it, choose another --data, or lower --memory",
+             be refused early: enlarge it, choose another --data, or lower --ram or --memory",
             directory.display()
         );
     }
     let remedy = match place {
-        FramesPlace::Memory => "lower --memory, keep --data out of tmpfs",
-        FramesPlace::Disk(Some(_)) => "lower --memory or --replica-memory",
-        FramesPlace::Disk(None) => "lower --memory or --ram",
+        FramesPlace::Memory => "lower --ram or --memory, keep --data out of tmpfs",
+        FramesPlace::Disk(Some(_)) => "lower --ram, --memory or --replica-memory",
+        FramesPlace::Disk(None) => "lower --ram or --memory",
     };
-    check_memory(bound, &format!("{remedy}, or give it more"));
+    check_memory(bound, &format!("{remedy}, or provide more RAM"));
 }
 
 /// Warns if this process's cgroups or its machine have less memory than `bound`.

@@ -2,6 +2,7 @@
 
 use ramkeep_client::Error;
 use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::plural;
 
 use crate::connect::{ConnectArgs, operation_failed};
 use crate::coordinators::status;
@@ -76,6 +77,7 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     let error = Error::OutOfMemory;
     let objects = stats.objects;
     Some(format!(
-        "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
+        "{error}; server {server} has {live} in {} and {index} of index, of {memory}",
+        plural::count(objects, "object")
     ))
 }

@@ -54,7 +54,7 @@ pub struct UpArgs {
     /// Accept every connection, also from other users of this machine
     #[arg(long)]
     pub insecure: bool,
-    /// The fastest way to processes of this user on this machine: tcp, unix, shm
+    /// The fastest transport to use with processes of this user on this machine: tcp, unix, shm
     #[arg(long, default_value_t)]
     pub transport: Transport,
     /// The flags of each coordinator.

@@ -1,7 +1,7 @@
 //! Plans the processes of `up` before any starts: ports, directories, frames and arguments.
 //!
 //! # Invariants
-//! 1. A coordinator gets just the port that was asked for, or nothing starts.
+//! 1. A coordinator gets exactly the requested port, or no process starts.
 //! 2. Every coordinator and server has a directory of its own.
 //! 3. The backups together have frames for every copy of every master's memory, with room to spare
 //!    for copies that are unevenly spread.
@@ -20,6 +20,7 @@ use ramkeep_cluster::{
 use ramkeep_coordinator::shell::files;
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
+use ramkeep_wire::plural;
 use ramkeep_wire::ram::{ServerRam, coordinator_bound};
 
 use super::args::UpArgs;
@@ -188,8 +189,9 @@ fn check_process_counts(args: &UpArgs) -> Result<(), Failure> {
         let exists = |n: &u32| data.join(format!("{role}-{n}")).is_dir();
         if let Some(had) = (asked + 1..=MAX_PROCESSES).rfind(exists) {
             return Err(Failure::usage(format_args!(
-                "the cluster in {} has {had} {role}s, not {asked}: give --{role}s {had}",
-                data.display()
+                "the cluster in {} has {}, not {asked}: give --{role}s {had}",
+                data.display(),
+                plural::count(had, role)
             )));
         }
     }
@@ -286,9 +288,10 @@ pub fn check(args: &UpArgs) -> Result<(), Failure> {
     let others = args.servers.saturating_sub(1) + args.backups;
     if args.servers > 0 && u32::from(args.settings.replicas) > others {
         return Err(Failure::usage(format_args!(
-            "{} copies of each write need as many other processes, here are {others}; \
-             use --replicas {others}, or more --servers or --backups",
-            args.settings.replicas
+            "too few servers for {} of each write, because each master has {} to keep copies on: \
+             raise --servers or --backups, or use --replicas {others}",
+            plural::count_with(args.settings.replicas, "copy", "copies"),
+            plural::count(others, "other server")
         )));
     }
     args.disk.check(segment_size(args))

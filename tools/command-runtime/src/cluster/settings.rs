@@ -47,7 +47,7 @@ impl FromStr for StandbyFrom {
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterSettingArgs {
-    /// A crashed master gets one recovery master for each such amount of its data [default: for each
+    /// How much of a crashed master's data each recovery master replays [default: for each
     /// 256MiB or million objects, as far as the machines have cores]
     #[arg(long, value_name = "SIZE")]
     pub partition_size: Option<Size>,
@@ -60,7 +60,7 @@ pub struct ClusterSettingArgs {
     #[arg(long, default_value_t = DEFAULT_REPLICAS,
           value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
     pub replicas: u8,
-    /// The fewest of those copies with which writes go on while servers are down; `ramkeep min-replicas`
+    /// The minimum number of backups that a write needs while servers are down; `ramkeep min-replicas`
     /// changes it later [default: one fewer than --replicas, but not below 1]
     #[arg(long, value_name = "REPLICAS")]
     pub min_replicas: Option<u8>,
@@ -114,7 +114,7 @@ pub struct SuspicionArgs {
 /// How a server uses its memory, cores and the network. `server` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ResourceArgs {
-    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
+    /// Allocate all of the master's memory and a quarter of the frames at the start, and give none back
     #[arg(long)]
     pub prefault: bool,
     /// Worker threads of a server
@@ -126,8 +126,8 @@ pub struct ResourceArgs {
     /// A master reads back and verifies all its replicas once in this time; 0 turns that off
     #[arg(long, default_value = DEFAULT_SCRUB_INTERVAL, value_parser = units::duration)]
     pub scrub_every: Duration,
-    /// A master has a standby, which takes over at once after a crash, from this much data on. With
-    /// `never` the server neither has nor is a standby
+    /// The amount of data from which a master gets a standby, which takes over at once after a crash. With
+    /// `never`, the server neither has nor is a standby
     #[arg(long, default_value = DEFAULT_STANDBY_FROM, value_name = "SIZE")]
     pub standby_from: StandbyFrom,
 }
