@@ -1,7 +1,7 @@
 //! A replication pass: derives the messages to backups, certifies the head, and sends.
 //!
-//! Three layers take part. `Replication::reconcile` decides what to send, and sees no bytes. This
-//! module adds the locks, the bytes and their certificate. The server's `DataPlane::drive_replication` adds the
+//! Three layers take part. `Replication::reconcile` decides what to send, and sees no bytes. This module adds
+//! the locks, the bytes and their certificate. The server's `DataPlane::drive_replication` adds the
 //! connections, and wakes the clients whose replies are ready.
 //!
 //! ```text
@@ -12,12 +12,11 @@
 //! ```
 //!
 //! # Invariants
-//! 1. The writer is locked only while messages are derived. Appended bytes never change, so the
-//!    replication pass hashes and sends them while other workers append.
+//! 1. The writer is locked only while messages are derived. Appended bytes never change, so the replication
+//!    pass hashes and sends them while other workers append.
 //!
 //! # Limits
-//! - The certificate is a large part of a single write's cost. A cheaper one would need a new
-//!   format.
+//! - The certificate is a large part of a single write's cost. A cheaper one would need a new format.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::{Guard, Slot};

@@ -1,4 +1,8 @@
-//! Abandoned replicas, which are freed once their segments are fully replicated elsewhere.
+//! Frees abandoned replicas.
+//!
+//! A replica is *abandoned* when the master takes its backup out of the segment's set, for example after a
+//! timeout. The backup may still have the replica, and it may be the last good copy. So the master asks the
+//! backup to free it only when the segment is fully replicated elsewhere.
 //!
 //! # Invariants
 //! 1. A replica is freed only while its segment is closed on k other backups, or has left the log.
@@ -14,16 +18,17 @@ use super::segment::ReplicatedSegment;
 
 /// Segments freed by one message.
 const MAX_FREES: usize = 256;
-/// Number of remaining replicas that delay the next scan by one [`SCAN_DELAY`]. A restarted backup
-/// may keep thousands, whose segments heal one by one.
+/// After a scan, the next one waits one [`SCAN_DELAY`] for each so many replicas that remain. A restarted
+/// backup may keep thousands of replicas, whose segments heal one by one. Scanning all of them after each
+/// segment would take quadratic time.
 const REPLICAS_PER_DELAY: usize = 512;
 const SCAN_DELAY: Duration = Duration::from_millis(10);
 
-/// Replicas left behind, by backup.
+/// The abandoned replicas that are not freed yet, by backup.
 #[derive(Debug, Default)]
 pub(super) struct AbandonedReplicas {
     left: BTreeMap<ServerId, BTreeSet<SegmentId>>,
-    /// The last replica that was complete when it was abandoned.
+    /// The last replica that was abandoned for a relocation while it was complete. It still counts as a copy.
     relocated: Option<(SegmentId, ServerId)>,
     due: bool,
     next_scan: Micros,
@@ -74,7 +79,7 @@ impl AbandonedReplicas {
         self.due && now >= self.next_scan
     }
 
-    /// Frees the replicas of segments that are `whole` without them.
+    /// Asks the connected backups to free their abandoned replicas of each segment for which `whole` holds.
     pub(super) fn free(
         &mut self,
         now: Micros,
@@ -100,7 +105,8 @@ impl AbandonedReplicas {
             !ids.is_empty()
         });
         let remaining: usize = self.left.values().map(BTreeSet::len).sum();
-        // Threads read the clock before they lock, so even `now` could delay the next scan.
+        // Without a pause, store 0 and not `now`. Threads read the clock before they take the lock, so the
+        // next caller's time may be earlier than `now`, and its scan would be skipped.
         self.next_scan = match remaining / REPLICAS_PER_DELAY {
             0 => Micros(0),
             pauses => now + SCAN_DELAY * pauses as u32,

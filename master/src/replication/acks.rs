@@ -1,4 +1,10 @@
 //! Handles the acknowledgements of backups.
+//!
+//! A positive acknowledgement advances its replica's progress, and may renew the lease. After a refusal, the
+//! master abandons the replica, and avoids that backup for a while. Every acknowledgement also reports the
+//! state of the backup's disk, and whether the backup has few free frames.
+//!
+//! Nothing becomes durable here. The next replication pass acts on the new state.
 
 use std::time::Duration;
 
@@ -23,18 +29,21 @@ impl Replication {
             return self.handle_notice(from, ack);
         }
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
-        // The shortage is timed from its first report, so the map must not have this one yet.
+        // This call precedes the update of the map, because it compares with the map to see whether this
+        // report begins a shortage.
         if has_few {
             self.shortage.handle_few_frames(now, &self.map);
         }
-        // The messages behind a refused one are refused as unknown, which says nothing about frames.
+        // After a backup has refused to open a replica, it refuses the following messages as `Unknown`. Those
+        // refusals say nothing about its frames, so they must not clear the flag.
         if has_few || ack.status == ReplicateStatus::Done {
             self.map.backups.set_few_frames(from, has_few);
         }
         self.apply_ack(now, from, ack);
         let disk = DiskState::from_flags(ack.flags);
         if self.map.backups.set_disk(now, from, disk) {
-            // A late disk may have to hold the heads back, which the fast path does not check.
+            // A late disk may forbid the heads to advance. The fast path does not check disks, so force the
+            // full path.
             self.syncing.check_immediately();
             if disk == DiskState::Failed {
                 leave_failed_disk(now, &mut self.map, from);
@@ -42,7 +51,8 @@ impl Replication {
         }
     }
 
-    /// Handles a sync notice. It is not a reply, so the messages in flight are unaffected.
+    /// Handles a *sync notice*, in which a backup reports unasked what it has synced. A notice answers no
+    /// message, so the messages in flight are unaffected.
     fn handle_notice(&mut self, from: ServerId, notice: &ReplicateAck) {
         let segment = self.map.segments.get_mut(&notice.segment);
         let mut replicas = segment.into_iter().flat_map(|segment| &mut segment.replicas);
@@ -80,12 +90,15 @@ impl Replication {
         if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
             return self.map.abandon_replica(ack.segment, from);
         }
-        // A full backup refuses to open replicas again and again, which `ramkeep status` shows.
+        // A refusal to open a new replica is not logged. A full backup repeats it constantly, and
+        // `ramkeep status` shows that condition.
         if replica.acked.opened || replica.was_granter {
             log_refusal(from, ack.status);
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
-            // A backup that has the segment refuses like this, too, if its file system is full.
+            // `NoFrame` usually proves that the backup has no replica, so reads need no lease from it. But a
+            // backup with a full file system gives the same answer even if it still has an abandoned replica
+            // of this head. That backup must remain a lease granter.
             let has_replica = replica.was_granter;
             planted::hook!(FULL_BACKUP_HAS_NOTHING => let has_replica = false);
             if has_replica {
@@ -105,13 +118,14 @@ impl Replication {
             _ => Health::Suspect { until },
         };
         self.links.prepare_stand_ins(&mut self.map, &mut self.spreading, from, health);
-        // Without a pause, the next replication pass could choose the same backup again.
+        // Avoid the backup for a while. Otherwise the next replication pass could choose it again.
         self.map.backups.set_if_connected(from, health);
         self.map.abandon_replica(ack.segment, from);
     }
 }
 
-/// Moves the replicas of a backup whose disk has failed to others, as far as there are any.
+/// Abandons the replicas on a backup whose disk has failed. A replica stays if its segment needs it, and no
+/// other backup could replace it.
 fn leave_failed_disk(now: Micros, map: &mut ReplicaMap, server: ServerId) {
     let is_failed = |backup| map.backups.disk(backup) == DiskState::Failed;
     let can_move = |segment: &ReplicatedSegment| {

@@ -10,7 +10,8 @@ use ramkeep_wire::{Micros, SegmentId, ServerId, SplitMix64};
 
 use super::copyset::Copyset;
 
-/// How long a report of a lagging disk is valid. A backup that is avoided sends no new reports.
+/// How long a report of a lagging disk is valid. Reports must expire, because the master avoids such a
+/// backup, and so gets no acknowledgement that would correct the report.
 const DISK_STATE_TTL: Duration = Duration::from_secs(1);
 
 /// A backup's state as this master sees it.
@@ -55,7 +56,7 @@ struct LaggingDisk {
 #[derive(Debug)]
 pub(crate) struct Backups {
     pub(super) copyset: Copyset,
-    /// The backup that is preferred among equally good ones.
+    /// The master's standby, which is preferred among equally good backups.
     pub(super) standby: Option<ServerId>,
     health: BTreeMap<ServerId, Health>,
     /// Backups whose last acknowledgement reported few free frames.
@@ -63,10 +64,11 @@ pub(crate) struct Backups {
     /// Cached numbers of connected and of nearly full backups, which every replication pass needs.
     counts: OnceCell<(usize, usize)>,
     disks: BTreeMap<ServerId, LaggingDisk>,
-    /// For each restarted server, the first known owner of its frames.
+    /// For each restarted server, the first known owner of its frames. See [`Self::frames`].
     frames_of: BTreeMap<ServerId, ServerId>,
-    /// Outstanding acknowledgements of abandoned replicas. They must not count for a later replica
-    /// of the same segment on the same backup.
+    /// The number of *late acknowledgements* still to come: the answers to messages that were in flight when
+    /// their replica was abandoned. They must not count for a later replica of the same segment on the same
+    /// backup.
     late_acks: BTreeMap<(ServerId, SegmentId), usize>,
     random: SplitMix64,
 }
@@ -184,7 +186,7 @@ impl Backups {
             let all = self.health.keys().filter(connected).count();
             (all, self.nearly_full.iter().filter(connected).count())
         });
-        // With too few connected backups, servers are missing and not frames. Cleaning would not
+        // If too few backups are connected, the master lacks servers and not frames, and cleaning would not
         // help.
         few > 0 && all >= replicas && all - few < replicas
     }
@@ -194,8 +196,9 @@ impl Backups {
         self.health.get(&server).copied().unwrap_or(Health::Crashed)
     }
 
-    /// A backup for one more replica of a segment, other than those that are `taken`. `holders` have
-    /// the segment already. One that `has_damaged` it is the last choice among equal domains.
+    /// Chooses a backup for one more replica of a segment, by the criteria in `placement.rs`. `holders` have
+    /// the segment already, and backups that are `taken` are excluded. `has_damaged` tells whether a backup
+    /// has had a damaged replica of this segment.
     pub(super) fn choose(
         &mut self,
         now: Micros,
@@ -208,8 +211,8 @@ impl Backups {
             let copies = self.copyset.copies_in_domain(id, holders.iter().copied());
             planted::hook!(DAMAGE_COSTS_A_DOMAIN => let copies = if has_damaged(id) { usize::MAX } else { copies });
             let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
-            // The first place treats good and late disks alike, so a better domain outweighs a disk
-            // that is only late.
+            // The lowest tuple wins. Its first field treats good and late disks alike, so a better failure
+            // domain outweighs a disk that is only late.
             (disk.max(DiskState::Late), copies, has_damaged(id), disk, is_other)
         };
         let Some(best) = self.spares(now, taken).map(rank).min() else {
@@ -220,7 +223,8 @@ impl Backups {
         Some(spares[self.random.below(spares.len() as u64) as usize])
     }
 
-    /// A draining backup to stand in for a full one. Otherwise the drain would stop all writes.
+    /// A draining backup that can take the replica, if a member of the copyset is full. Without this
+    /// fallback, a drain could leave too few backups, and stop all writes.
     fn draining_spare(&self, now: Micros, taken: impl Fn(ServerId) -> bool) -> Option<ServerId> {
         let is_full =
             |id: &ServerId| matches!(self.health(*id), Health::Full { until } if now < until);
@@ -253,7 +257,8 @@ impl Backups {
         2 * full.count() >= members.len()
     }
 
-    /// Whether a backup is well enough to get a replica that could also stay where it is.
+    /// Whether a backup is fit for a relocation. A relocation is optional, so its target must have no known
+    /// problem.
     pub(super) fn takes_relocation(&self, now: Micros, server: ServerId) -> bool {
         self.is_healthy(now, server) && !self.has_late_acks(server)
     }
@@ -306,8 +311,8 @@ impl Backups {
         self.standby = standby;
     }
 
-    /// The members of the copyset for which `is_fit` holds, and that share the least with this
-    /// master's failure domain.
+    /// The candidates for a standby: the members of the copyset outside this master's failure domain, or all
+    /// members if none is outside. Draining members and those that fail `is_fit` are left out.
     pub(crate) fn farthest(&self, is_fit: impl Fn(ServerId) -> bool) -> Vec<ServerId> {
         let copyset = &self.copyset;
         let shared = |server: &ServerId| copyset.copies_in_domain(*server, std::iter::empty());
@@ -317,8 +322,12 @@ impl Backups {
         members().filter(|backup| Some(shared(backup)) == min && is_fit(*backup)).collect()
     }
 
-    /// The first known owner of the frames of `server`. A server that crashed before it learned its
-    /// id leaves no trace in this chain.
+    /// The first known owner of the frames of `server`. A restarted server gets a new id, but keeps its
+    /// directory. So this id identifies the frames across restarts: if server 3 restarts as 7 and then as 9,
+    /// the result is 3 for all three.
+    ///
+    /// If a server crashes before it learns its id, its successor names the same predecessor. Both still map
+    /// to the same first owner.
     pub(super) fn frames(&self, server: ServerId) -> ServerId {
         self.frames_of.get(&server).copied().unwrap_or(server)
     }

@@ -1,23 +1,26 @@
-//! The backups that one master uses, and their failure domains.
+//! The *copyset*: the backups that one master uses, and their failure domains.
 //!
-//! All servers have a place on a ring, by a hash of their ids. A master's *copyset* is the backups
-//! that follow it there. So each backup serves about as many masters as each master uses backups,
-//! and a join or a crash changes only a few copysets, each by one member.
+//! In a large cluster, a master that used every backup would need a connection to each. So a master uses only
+//! [`COPYSET_SIZE`] backups. All servers have a place on a ring, by a hash of their ids, and a master's
+//! copyset is the backups that follow it there (consistent hashing). So each backup serves about as many
+//! masters as each master uses backups. A join or a crash changes only a few copysets, each by one member.
 //!
 //! # Invariants
-//! 1. A copyset has k domains besides the master's own, or all that there are.
+//! 1. A copyset spans at least k failure domains besides the master's own. If there are fewer, it spans all
+//!    of them.
 //! 2. A server with an unknown domain counts as alone in its domain.
-//! 3. A draining backup is not a member, unless fewer than k others accept writes.
+//! 3. A draining backup is not a member, unless fewer than k other backups accept writes.
 //!
 //! # Limits
-//! - Where many servers share each domain, some backups are in a third more copysets than others.
+//! - Where many servers share each domain, some backups are in a third more copysets than other backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::Domain;
 use ramkeep_wire::{ServerId, SplitMix64};
 
-/// The backups in a copyset, unless they run short of frames.
+/// The number of backups in a copyset. A master doubles its copyset when half of the members run short of
+/// frames.
 pub const COPYSET_SIZE: usize = 32;
 
 /// A master's choice among the live backups.
@@ -55,7 +58,8 @@ impl Copyset {
         }
     }
 
-    /// Chooses among `backups`. Returns whether the members have changed, or who shares a domain.
+    /// Chooses the members among `backups`. Returns whether anything has changed: the members, which of them
+    /// share a domain, or the draining backups.
     pub(super) fn take_list(
         &mut self,
         backups: impl Iterator<Item = ServerId>,
@@ -116,7 +120,9 @@ impl Copyset {
         ring.retain(|server| !self.drains(*server));
         // The distance on the ring, counted from this master.
         ring.sort_by_cached_key(|server| position(*server).wrapping_sub(start));
-        // No domain may crowd the others out, and the master's own comes last (invariant 1).
+        // A large domain must not fill the whole copyset (invariant 1). So each domain first gets at most
+        // `size / k` members. Its further servers, and those of the master's own domain, fill only the places
+        // that remain.
         let max = self.size / self.replicas.max(1);
         let mut counts = BTreeMap::new();
         let (first, last): (Vec<_>, Vec<_>) = ring.into_iter().partition(|server| {
@@ -136,7 +142,8 @@ impl Copyset {
             self.is_bounded() || (counts.len() > 1 && counts.iter().any(is_shared));
     }
 
-    /// Each member with the first server of the same domain.
+    /// Each member, paired with the first server of its domain. Unlike the numbers of the domains, this form
+    /// can be compared between two server lists.
     fn layout(&self) -> Vec<(ServerId, Option<ServerId>)> {
         let all = || std::iter::once(&self.me).chain(&self.members);
         let first_like =

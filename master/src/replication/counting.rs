@@ -1,8 +1,9 @@
-//! Counts the copies that the log really has, for the promises of `status`.
+//! Counts the copies that the log really has, so that `status` can say how many failures the data would
+//! survive, and a server that stops knows whether it has the last copy.
 //!
 //! # Invariants
-//! 1. A replica counts only if its backup has acknowledged all that is durable in the segment
-//!    (rule `never-overstate-tolerance`).
+//! 1. A replica counts only if its backup has acknowledged all that is durable in the segment (rule
+//!    `never-overstate-tolerance`).
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use super::backups::Health;
 use super::map::ReplicaMap;
 use super::segment::ReplicatedSegment;
 
-/// Counts the backups and domains of the least replicated segment. It scans the whole log, so
-/// the replication pass must not call it.
+/// Counts the backups and domains of the least replicated segment. It scans the whole log, so a replication
+/// pass must not call it.
 pub(crate) fn count_copies(map: &ReplicaMap, list: &ServerList) -> CopyCount {
     let mut backups = map.config.replicas;
     let mut domains = map.config.replicas;
@@ -38,7 +39,8 @@ pub(crate) fn count_copies(map: &ReplicaMap, list: &ServerList) -> CopyCount {
     }
 }
 
-/// The fewest backups that hold a segment, among the present and former ones that the caller `trusts`.
+/// The number of complete replicas of the least replicated segment. Only backups that the caller `trusts`
+/// count. Abandoned replicas that are still complete count too.
 pub(crate) fn count_trusted(map: &ReplicaMap, trusts: &dyn Fn(ServerId) -> bool) -> usize {
     let needed = map.segments.iter().filter(|(id, segment)| is_needed(map, **id, segment));
     let counts = needed.map(|(_, segment)| {
@@ -58,8 +60,9 @@ pub(crate) fn all_holders(map: &ReplicaMap) -> BTreeSet<ServerId> {
     replicas.map(|replica| replica.backup).collect()
 }
 
-/// Whether a recovery could need a segment. It needs no new survivor, and no new head until a
-/// backup may have closed the head before it.
+/// Whether a recovery could need a segment. It needs no new survivor, because the sources still have the
+/// data. It needs no new head while the previous head is open on all its backups, because the log can still
+/// end there.
 fn is_needed(map: &ReplicaMap, id: SegmentId, segment: &ReplicatedSegment) -> bool {
     let is_open =
         |head: &ReplicatedSegment| head.replicas.iter().all(|replica| !replica.sent.closed);

@@ -1,9 +1,9 @@
-//! Closed replicas that scrubbing found damaged.
+//! Frees the closed replicas that *scrubbing*, the periodic verification of replicas, has found damaged.
 //!
 //! # Invariants
 //! 1. A damaged replica is freed at once, before the same backup can be sent a replacement.
-//! 2. The request to free it may get lost, so each new connection repeats it, unless the backup has
-//!    a new replica of the segment by then.
+//! 2. The request to free the replica may get lost. So the master repeats the request on each new connection,
+//!    unless the backup has a new replica of the segment by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 

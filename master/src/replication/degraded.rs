@@ -1,7 +1,9 @@
 //! Decides how many backups a segment needs while servers are missing (`docs/design/machines.md`).
 //!
-//! With three servers and k = 2, one crash leaves each master a single backup. If the cluster's
-//! minimum is 1, writes continue on that one:
+//! With three servers and k = 2, one crash leaves each master a single backup. If `--min-replicas` is 1,
+//! writes continue with that backup. Below, *live* counts the other servers, *target* is the number of
+//! backups that the master aims at, and *recorded* is the size of the last set that the coordinators have
+//! recorded:
 //!
 //! ```text
 //!  event                                 live   target   recorded   a write needs
@@ -12,17 +14,19 @@
 //! ```
 //!
 //! # Invariants
-//! 1. Only the server list lowers the number, and never below the cluster's minimum. Writes wait for a
-//!    full or unreachable backup until the leader has taken it out (rule `degrade-only-after-crash`).
+//! 1. Only the coordinators' server list lowers the target, and never below `--min-replicas`. Writes wait for
+//!    a full or unreachable backup until the leader has taken it out (rule `degrade-only-after-crash`).
 //! 2. Nothing counts as durable, closed or synced on fewer than k backups until the coordinators have
-//!    recorded a head with so few (rule `record-degraded-head`).
+//!    recorded a head with that few backups (rule `record-degraded-head`).
 //!
 //! # Timing
-//! A master degrades 50 ms after it learns of a crash. So a front may use the leader's count of
-//! copies for 45 ms, and a busy client's `WAIT` needs no round trip.
+//! A master lowers its target only 50 ms after it learns of a crash. So the leader's count of copies stays
+//! true for a while, and a front may cache it for 45 ms. The `WAIT` commands of a busy Redis client then need
+//! no round trip to the leader.
 //!
-//! A short head can keep a power loss from being accepted, so the master closes it as soon as it
-//! has k backups again.
+//! A head with fewer than k backups is *short*. If its few backups are absent after a power failure, the loss
+//! cannot be bounded, and the leader refuses to accept it. So the master closes a short head as soon as the
+//! head has k backups again.
 
 use std::time::Duration;
 
@@ -37,9 +41,10 @@ pub(crate) struct BackupTarget {
     minimum: usize,
     /// The other backups that are neither declared crashed nor on probation.
     live: usize,
-    /// The wait before the target falls. `None` in a cluster that may never have had enough servers.
+    /// The wait before the target falls. It is `None` in a new cluster, whose target does not fall, because
+    /// the missing servers may not have started yet.
     delay: Option<Duration>,
-    /// Since when the target is to fall.
+    /// Since when fewer backups are live than the target.
     short_since: Option<Micros>,
     target: usize,
     /// The size of the last recorded set of a head's backups.
@@ -62,13 +67,13 @@ impl BackupTarget {
         }
     }
 
-    /// The size that a head's set of backups may be recorded with, for writes.
+    /// The target: a head's new set must have so many backups before it is recorded for writes.
     #[inline]
     pub(super) fn of_heads(&self) -> usize {
         self.target
     }
 
-    /// The backups that must have a segment before anything depends on it.
+    /// How many backups must have a segment before it counts as durable, closed or synced.
     #[inline]
     pub(super) fn required(&self) -> usize {
         planted::hook!(SHORT_HEAD_UNRECORDED => return self.target);
@@ -81,7 +86,7 @@ impl BackupTarget {
         self.minimum
     }
 
-    /// Whether the number would fall if the leader took out one more backup.
+    /// Whether the target would fall if the leader took out one more backup.
     pub(super) fn can_fall(&self) -> bool {
         self.minimum < self.target && self.live <= self.replicas
     }

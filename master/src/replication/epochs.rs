@@ -1,7 +1,8 @@
 //! Decides when the coordinators record a head's set of backups (rule `record-backup-change`).
 //!
-//! A record makes all open replicas of lower epochs worthless. So it comes last, when each backup of
-//! the new set holds all that is durable.
+//! Once an epoch is recorded, a recovery ignores all open replicas of lower epochs. An early record could
+//! therefore leave no valid replica of acknowledged writes. So the master asks for the record only when each
+//! backup of the new set holds all durable bytes under the new epoch.
 //!
 //! ```text
 //!            a backup is lost                  all hold the head under e + 1
@@ -11,7 +12,7 @@
 //!                                                start again with e + 2            epoch e + 1
 //! ```
 //!
-//! If the record fails, the change may end without one: `reinstating.rs`.
+//! If the coordinators do not answer, the change may end without a record (`reinstating.rs`).
 
 use std::time::Duration;
 
@@ -25,7 +26,9 @@ use super::map::ReplicaMap;
 use super::reinstating::needs_no_record;
 use super::segment::ReplicatedSegment;
 
-/// A head's first set of backups needs no record, unless it has fewer than k (rule `record-degraded-head`).
+/// While writes are degraded, makes the coordinators record every head's backups. Otherwise a head's first
+/// set needs no record, but the coordinators must know of each head with fewer than k backups (rule
+/// `record-degraded-head`).
 pub(super) fn require_records_of_short_heads(map: &mut ReplicaMap) {
     planted::hook!(SHORT_HEAD_UNRECORDED => return);
     if map.target.of_heads() == map.config.replicas {
@@ -51,7 +54,8 @@ pub(super) fn record_backups(
     let shrinks = segment.change.is_some()
         && segment.replicas.len() < wanted
         && must_shrink(now, map, leases, segment);
-    // Reads continue under a lease from the remaining backups. Writes wait.
+    // Recording a set that is too small lets reads continue, under a lease from the remaining backups. Writes
+    // still wait.
     let min = if shrinks { 1 } else { wanted };
     let segment = map.segments.get_mut(&id).expect("looked up above");
     let Some(epoch) = segment.due_record(min) else {
@@ -66,10 +70,16 @@ pub(super) fn record_backups(
     send(ReplicationOutput::RecordEpoch { segment: id, epoch, backups });
 }
 
-/// Whether a head must continue with fewer than k backups (rule `writes-need-enough-backups`): no spare exists, all
-/// missing backups were declared crashed or refuse writes for a failed or full disk, and their
-/// grants are about to expire. A backup that is only unreachable may hold the last copy of
-/// acknowledged data, which a new epoch would outdate.
+/// Whether a head must be recorded with too few backups, so that reads can continue (rule
+/// `writes-need-enough-backups`). All of these must hold:
+///
+/// - No spare backup exists.
+/// - Each missing lease granter was declared crashed, or refuses writes because its disk is full or has
+///   failed.
+/// - The grants of those backups are about to expire.
+///
+/// A backup that is only unreachable does not qualify. It may hold the last copy of acknowledged data, and a
+/// new epoch would make that copy invalid.
 fn must_shrink(
     now: Micros,
     map: &ReplicaMap,

@@ -1,20 +1,25 @@
-//! Healing: re-replicates closed segments that lack a replica.
+//! Healing (re-replication): copies the closed segments that lack a replica to other backups.
 //!
-//! After a crash, every master has replicas to replace. They go in small pieces, and each answer sends
-//! the next. So master and backup work at once, and a client's write waits behind only a few pieces.
+//! After a crash, every master has replicas to replace, and the copies share connections with the clients'
+//! writes. So most copies are *paced*: they go in small pieces, and each acknowledgement lets the master send
+//! the next piece. The master and the backup work at the same time, and a client's write waits behind only a
+//! few pieces.
 //!
-//! A new survivor is routine work, and goes to near backups in slices. In one burst, it would take the
-//! workers of the master and of its backups for milliseconds.
+//! Two kinds of copies are *urgent*, and not paced. A segment without any closed replica exists only in the
+//! master's memory. A segment that was never synced delays commits or the cleaner.
+//!
+//! The cleaner's new survivors take the same path, as urgent copies. But sending one in a single burst would
+//! occupy the workers of the master and of its backups for milliseconds. So while the master has clients, a
+//! survivor goes to near backups in *slices* of [`COPY_SLICE`] bytes, with pauses between them.
 //!
 //! # Invariants
-//! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
-//!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
-//! 2. Paced copies have only as many pieces in flight as fill the link. Copies to a distant backup follow a
-//!    window instead (`paths.rs`).
-//! 3. A backup that does not answer holds up others for [`STALL_TIMEOUT`] at most, and gets no further
-//!    copy.
-//! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
-//!    order, so later survivors would use up the reserve and free nothing.
+//! 1. Segments that lack a replica take turns. Urgent and paced copies have separate queues.
+//! 2. Paced copies to near backups have only as many pieces in flight as keep the link busy. Copies to a
+//!    distant backup follow a window instead (`paths.rs`).
+//! 3. A backup that does not answer delays the copies to other backups by at most [`STALL_TIMEOUT`], and gets
+//!    no further copy.
+//! 4. While frames are few, survivors get frames in the order of their ids. The cleaner's sources are freed
+//!    in that order, so a later survivor that went first would use up the reserved frames and free nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,11 +42,13 @@ pub(super) const MAX_COPY_CANDIDATES: usize = 16;
 /// Time without a reply after which a copy stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long paced copies leave the last frames to a recovery.
+/// While frames are few, no paced copy begins for this long after the start of a recovery, which needs the
+/// frames more.
 const FRAME_PRIORITY_PERIOD: Duration = Duration::from_secs(30);
 
-/// The bytes that each backup gets of a segment in one slice, and about the time that sending them takes.
+/// The bytes of a segment that each backup gets in one slice.
 pub(super) const COPY_SLICE: u32 = 32 << 10;
+/// About the time that sending one slice takes.
 const COPY_SLICE_TIME: Duration = Duration::from_micros(150);
 
 /// Closed segments that have lost a replica and wait for their turn to be copied.
@@ -50,7 +57,8 @@ pub(super) struct UnderReplicated {
     /// Segments that have no closed replica, or were never synced.
     urgent: HealingQueue,
     others: HealingQueue,
-    /// Segments that every live backup has. They wait for another server.
+    /// Segments that have closed with fewer than k replicas, because servers were missing. They wait for a
+    /// server to join.
     parked: BTreeSet<SegmentId>,
 }
 
@@ -64,10 +72,10 @@ struct HealingQueue {
 /// How copies give way to clients.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPace {
-    /// The cleaner's share, within which new survivors are sent.
+    /// The cleaner's share of the time (`share.rs`). Sending new survivors gets the same share.
     pub(crate) survivors: Share,
-    /// The share of routine work. Unless it is all of the time, the master has clients, and the pieces of healing
-    /// are slices too.
+    /// The share of routine work. A share below [`Share::ALL`] means that the master has clients, and healing
+    /// then uses pieces as small as slices.
     pub(crate) healing: Share,
     slices: SlicePace,
 }
@@ -103,7 +111,7 @@ impl UnderReplicated {
             || self.parked.contains(&id)
     }
 
-    /// Whether no segment waits for its turn. Parked ones do not.
+    /// Whether both queues are empty. Parked segments do not count.
     pub(super) fn is_idle(&self) -> bool {
         self.urgent.waiting.is_empty() && self.others.waiting.is_empty()
     }
@@ -132,8 +140,8 @@ impl HealingQueue {
 }
 
 impl CopyPace {
-    /// Whether a survivor may send a slice. If so, the next one must wait. `None` for a segment
-    /// that is not sent in slices.
+    /// Whether a new survivor may send a slice now. If so, the slice is charged to the share, which delays
+    /// later slices. Returns `None` for a segment that is not sent in slices.
     pub(super) fn take_survivor_slice(
         &mut self,
         now: Micros,
@@ -171,7 +179,7 @@ impl ReplicatedSegment {
         !self.was_synced || !self.replicas.iter().any(|replica| replica.acked.closed)
     }
 
-    /// Whether the segment is copied a piece at a time, in favour of clients.
+    /// Whether the segment's copies are paced, so that they do not delay clients.
     pub(super) fn is_paced(&self) -> bool {
         self.closed_everywhere && !self.is_urgent()
     }
@@ -204,7 +212,8 @@ pub(super) fn begin_copies(
     let paced = paced.len();
     let urgent = urgent.len();
     begin(now, map, damaged, spreading, true, MAX_COPIES.saturating_sub(urgent));
-    // The backups open their reserve during a recovery, which needs it more.
+    // During a recovery, backups also hand out their reserved frames. Paced copies must not take those frames
+    // from the recovery.
     let leaves_frames =
         map.runs_short_of_frames() && map.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
     if !map.does_healing_wait() && !leaves_frames && !reattaching.delays_healing(map) {
@@ -212,6 +221,7 @@ pub(super) fn begin_copies(
     }
 }
 
+/// Starts up to `vacancies` copies from the urgent or the paced queue.
 fn begin(
     now: Micros,
     map: &mut ReplicaMap,

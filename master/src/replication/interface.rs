@@ -5,7 +5,7 @@ use ramkeep_wire::{Certificate, ReplicationEpoch, SegmentId, SegmentKind, Server
 
 /// The log's interface to replication. Implemented by the store's writer.
 pub(crate) trait ReplicatedLog {
-    /// The head and, while it is not durably closed, the one before it; oldest first.
+    /// The previous head, while it is not closed on all its backups, and the current head.
     fn open_heads(&self) -> [Option<SegmentId>; 2];
     /// Describes a segment, if it is in the log.
     fn segment(&self, id: SegmentId) -> Option<LogSegment>;
@@ -13,7 +13,8 @@ pub(crate) trait ReplicatedLog {
     fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate);
     /// Publishes that the first `length` bytes of a segment are durable.
     fn set_durable(&mut self, id: SegmentId, length: u32);
-    /// The head before the current one is closed on all its backups: append the active mark.
+    /// Reports that the previous head, `id`, is closed on all its backups. The log then appends the active
+    /// mark.
     fn predecessor_closed(&mut self, id: SegmentId);
     /// Where the head's active mark ends, once it is appended.
     fn active_end(&self, id: SegmentId) -> Option<u32>;
@@ -37,15 +38,15 @@ pub(crate) struct LogSegment {
     pub(crate) kind: SegmentKind,
     /// Bytes appended.
     pub(crate) length: u32,
-    /// Its closed certificate once nothing more will be appended.
+    /// The certificate of the closed segment, once nothing more will be appended.
     pub(crate) sealed: Option<Certificate>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicationConfig {
-    /// This master: never its own backup.
+    /// This master, which is never its own backup.
     pub(crate) me: ServerId,
-    /// Copies of each segment on backups.
+    /// k: the number of backups of each segment.
     pub(crate) replicas: usize,
     /// Time without an acknowledgement before a head's backup is replaced, microseconds. A slow
     /// network extends it, up to `slow_copy_us`.
@@ -61,7 +62,7 @@ pub(crate) struct ReplicationConfig {
     pub(crate) coordinator_fresh_us: u64,
     /// How long writes wait for enough backups before they are refused (rule `writes-need-enough-backups`).
     pub(crate) backup_wait_us: u64,
-    /// The bytes that may always be in flight to a head's replica.
+    /// The smallest window of a head's replica: so many bytes may always be in flight.
     pub(crate) min_head_window: u32,
     /// Seeds the placement of replicas.
     pub(crate) seed: u64,

@@ -1,8 +1,9 @@
 //! The master lease: until when this master may answer reads.
 //!
-//! A read asks no backup, so a master that was replaced would not notice, and would return old
-//! values. Therefore each acknowledgement carries a *grant*: the backup promises to help no recovery
-//! for a while. With grants of 100 ms:
+//! A read asks no backup. So a master that was declared crashed and replaced would not notice, and would
+//! return old values. Therefore each acknowledgement for a head carries a *grant*: the backup promises to
+//! help no recovery of this master for a while. A recovery needs only one backup of the head, so the lease
+//! ends with the first grant that expires. With grants of 100 ms:
 //!
 //! ```text
 //!  backup   asked at   answered at   the master counts until
@@ -10,28 +11,30 @@
 //!  C        10 ms      45 ms         110 ms   <- the end of the lease
 //! ```
 //!
-//! # Invariants
-//! 1. A grant counts from when the request that it answers was *sent*, by the master's own clock.
-//!    The margin for the rates of two clocks is on the side of the backup, which waits longer than
-//!    it granted (`wire::limits::CLOCK_RATE_PARTS`): nothing is taken off here.
-//! 2. The lease needs a grant from every lease granter of every head that is not durably closed. A
-//!    lease granter is a backup from which a recovery could get the head. A backup is a lease granter from the
-//!    first message that would complete its replica until an epoch without it is recorded. So old
-//!    and new backups both count during a change (rule `record-backup-change`), and both heads during a roll over.
-//! 3. Replicas of closed segments need no grant: they cannot be the log's end.
+//! A *lease granter* is a backup from which a recovery could get a head. A backup becomes a granter when the
+//! master sends the message that would complete its replica. It remains one until the coordinators record an
+//! epoch without it, or the head is closed on all its backups.
 //!
-//! With k = 0 there is no backup; the coordinator grants the lease (rule `leases-allow-for-drift`, `core/reports.rs`).
+//! # Invariants
+//! 1. A grant counts from when the master *sent* its request, by the master's own clock. The master subtracts
+//!    no margin for clock drift, because the backup adds one: it waits longer than it has granted
+//!    (`wire::limits::CLOCK_RATE_PARTS`).
+//! 2. The lease needs a grant from every granter of every head that is not closed on all its backups. So
+//!    during a change of backups, both the old and the new backups must grant it (rule
+//!    `record-backup-change`). During a roll over, the backups of both heads must.
+//! 3. Replicas of closed segments need no grant, because they cannot be the log's end.
 //!
 //! # A backup is lost
-//! If there is no replacement, the head continues with fewer backups, for reads only. This makes
-//! one replica outdated. So the master first waits until the missing backup is declared crashed and
-//! its grant is about to end.
+//! A lost backup renews no grant, so reads need a recorded epoch without it. If no replacement exists, the
+//! master has the smaller set recorded, which serves only reads. That record makes the lost backup's replica
+//! invalid. So the master first waits until that backup is declared crashed and its grant is about to end
+//! (`must_shrink` in `epochs.rs`).
 //!
 //! # Without backups
-//! With k = 0, the leader grants the lease in its answers to heartbeats. It waits a full lease
-//! after it declares a crash, so a new leader need not know the last grant. If the lease ends
-//! during a write, the answer waits. The write has taken effect, so the client must not send it to
-//! another master.
+//! With k = 0, the leader grants the lease in its answers to heartbeats (rule `leases-allow-for-drift`,
+//! `core/reports.rs`). The leader waits a full lease after it declares a crash, so a new leader need not know
+//! the last grant. If the lease ends during a write, the reply waits. The write has taken effect, so the
+//! client must not send it to another master.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,12 +49,12 @@ pub(crate) const RENEWALS_PER_LEASE: u64 = 8;
 /// to record its replacement before the lease runs out.
 pub(crate) const SUSPECT_EIGHTHS: u64 = 3;
 
-// The last grant counts from one renewal before the message that is not answered; half of the lease
-// is left for the change itself.
+// When a backup times out, its last grant is up to one renewal interval plus the timeout old: 1/8 + 3/8 of a
+// lease. That must leave half of the lease for the change of backups.
 const _: () = assert!((1 + SUSPECT_EIGHTHS) * 2 <= RENEWALS_PER_LEASE && RENEWALS_PER_LEASE == 8);
 
-/// Multiplies the renewal interval while the lease is suspended. The remaining replies reveal a
-/// shortage of frames.
+/// An idle master lets its lease expire, and renews this many times less often. It does not stop entirely,
+/// because the acknowledgements also tell it when backups run short of frames.
 const IDLE_RENEWAL_FACTOR: u64 = 40;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,8 +1,9 @@
-//! The backups to which a master needs a connection: its copyset, and all that may hold a replica.
+//! The backups to which a master needs a connection: its copyset, and every other backup that may hold one of
+//! its replicas.
 //!
 //! # Invariants
-//! 1. A backup outside the copyset stays connected until it has been told to free its last replica,
-//!    and for a while after that. So does a server that has taken over its frames.
+//! 1. A backup outside the copyset stays connected until it has been told to free its last replica, and for a
+//!    while after that. The same holds for a restarted server that has inherited the frames of such a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +23,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Links {
     /// The frames that may hold replicas, each named by its first known owner.
     used: BTreeSet<ServerId>,
-    /// The live owners of such frames, and whether they held no replica at the last check.
+    /// The live servers that own those frames. The value is true if the server held no replica at the last
+    /// check.
     kept: BTreeMap<ServerId, bool>,
     /// Grows whenever [`Self::wanted`] may have changed.
     version: u64,
@@ -34,7 +36,8 @@ impl Links {
         self.version += 1;
     }
 
-    /// Makes the draining backups available, if a backup has refused a message for lack of a disk or a frame.
+    /// Makes the draining backups available as a fallback, because the backup `refusing` has a failed disk or
+    /// no free frame.
     pub(super) fn prepare_stand_ins(
         &mut self,
         map: &mut ReplicaMap,
@@ -110,7 +113,8 @@ impl Links {
         let outside: Vec<_> = kept.filter(|id| map.backups.copyset.excludes(*id)).collect();
         for server in outside {
             let is_idle = map.backups.is_connected(server) && !needs_link_to(map, lists, server);
-            // Two idle checks in a row give the last request to free a replica time to arrive.
+            // Disconnect only after two idle checks in a row, so that the last request to free a replica has
+            // time to arrive.
             if self.kept.insert(server, is_idle) == Some(true) && is_idle {
                 self.used.remove(&map.backups.frames(server));
                 self.kept.remove(&server);

@@ -1,7 +1,13 @@
-//! Which backups hold each segment, and how far. All tasks work on this map.
+//! The replica map: which backups hold each segment, and how many of its bytes. All tasks work on this map.
 //!
-//! A task changes a segment's backups only by taking one out or putting one in. It sends no bytes:
-//! the messages follow from the difference between the map and the log (`steps.rs`).
+//! A task only takes a backup out of a segment's set, or puts one in. It sends no bytes itself: `steps.rs`
+//! derives the messages from the difference between the map and the log.
+//!
+//! A segment is in one of three states:
+//!
+//! - *Active*: a head, or a closed segment that is being copied. Each replication pass looks at it.
+//! - *Lacking*: a closed segment that has too few replicas, and waits in a queue for its turn (`healing.rs`).
+//! - *At rest*: closed on k backups. It costs a pass nothing.
 //!
 //! ```text
 //!                           closed on k backups
@@ -26,8 +32,8 @@ use super::paths::BackupPaths;
 use super::segment::{FIRST_EPOCH, ReplicatedSegment};
 use super::{LogSegment, ReplicatedLog, ReplicationConfig};
 
-/// How long a recovery in the cluster delays new paced copies. Both use the same machines, and
-/// clients wait only for the recovery.
+/// How long a recovery in the cluster delays new paced copies. The recovery and the copies compete for the
+/// same machines, and clients wait only for the recovery.
 const RECOVERY_PRIORITY_PERIOD: Duration = Duration::from_secs(5);
 
 /// How long to expect that a recovery will free the crashed master's frames. Large logs take a
@@ -41,22 +47,25 @@ pub(crate) struct ReplicaMap {
     pub(crate) backups: Backups,
     pub(super) paths: BackupPaths,
     pub(super) segments: BTreeMap<SegmentId, ReplicatedSegment>,
-    /// Heads that are not closed on k backups, and closed segments that are being copied: all that
-    /// a replication pass has to look at.
+    /// The heads that are not closed on k backups, and the closed segments that are being copied. A
+    /// replication pass sends bytes only for these segments.
     pub(super) active: BTreeSet<SegmentId>,
     pub(super) lacking: UnderReplicated,
     pub(super) abandoned: AbandonedReplicas,
-    /// The segment that is being copied for a newcomer or the standby, and that backup.
+    /// The relocation in progress to a new backup (`newcomers.rs`) or to the standby (`standby.rs`): the
+    /// segment, and the backup that should get it.
     pub(super) relocation: Option<(SegmentId, ServerId)>,
     /// The time of the last replication pass.
     pub(super) last_pass: Micros,
     /// Since when a crashed master awaits recovery, if one does.
     recovering_since: Option<Micros>,
-    /// The newest backup that has been listed, and whether one of another machine has joined during that recovery.
+    /// The highest id of a backup in any server list so far.
     newest_backup: ServerId,
+    /// Whether a new backup in another failure domain has joined during the current recovery.
     has_successor: bool,
-    /// The number of backups in the last list without a recovery, and whether the present list has fewer.
+    /// The number of backups in the last server list before the current recovery.
     usual_backups: usize,
+    /// Whether the current server list has fewer backups than `usual_backups`.
     lacks_backups: bool,
 }
 
@@ -146,7 +155,8 @@ impl ReplicaMap {
         (self.segments.len() - self.heads().count()) * self.config.replicas
     }
 
-    /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
+    /// The closed replica that follows `after`, among the segments for which `is_wanted` holds. The order is
+    /// by backup and then by segment, and wraps around.
     pub(crate) fn next_closed(
         &self,
         after: (ServerId, SegmentId),
@@ -197,13 +207,14 @@ impl ReplicaMap {
             return;
         };
         self.backups.expect_late_acks(server, id, replica.in_flight.len());
-        // The target of an earlier relocation may be `server`, and would get the replica back for ever.
+        // Forget the segment's relocation. Its target may be `server`, and `place` would then choose that
+        // same backup again after every abandonment.
         let has_old_target = self.relocation.is_some_and(|(earlier, _)| earlier == id);
         planted::hook!(RELOCATE_TO_OLD_TARGET => let has_old_target = false);
         if has_old_target {
             self.relocation = None;
         }
-        // An active segment needs no turn: the next replication pass fills up its set.
+        // An active segment is not queued, because the next replication pass gives it a new backup anyway.
         if segment.closed_everywhere && !self.active.contains(&id) {
             self.lacking.put(id, segment.is_urgent());
         }
@@ -224,7 +235,8 @@ impl ReplicaMap {
         !held.is_empty()
     }
 
-    /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
+    /// Abandons the replica on `from`, so that a better backup gets one. If the replica is closed, it still
+    /// counts as a copy until it is freed.
     pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
         // Once the replica has left the set, its progress is forgotten.
         let is_complete = self.is_closed_on(id, from);
@@ -234,6 +246,8 @@ impl ReplicaMap {
         }
     }
 
+    /// Marks as abandoned each replica that may lie in the frames of `server` and is not in its segment's
+    /// set. These replicas are freed later.
     pub(super) fn find_abandoned(&mut self, server: ServerId) {
         let frames = self.backups.frames(server);
         for (id, segment) in &self.segments {
@@ -244,7 +258,7 @@ impl ReplicaMap {
         self.abandoned.wake();
     }
 
-    /// `epoch` of `segment` is recorded, or needs no record.
+    /// Puts `epoch` of `segment` in force, because it is recorded or needs no record.
     pub(crate) fn epoch_recorded(&mut self, segment: SegmentId, epoch: ReplicationEpoch) {
         if let Some(known) = self.segments.get_mut(&segment)
             && known.recorded(epoch)
@@ -265,8 +279,9 @@ impl ReplicaMap {
         }
     }
 
-    /// Records that a standby still follows. Outside a recovery this implies that it has enough
-    /// frames. No acknowledgement would report that, because placement avoids a backup with few.
+    /// Notes that the standby still follows this log, which outside a recovery implies that it has enough
+    /// frames. The master has no other way to learn that: it sends no replicas to a backup with few frames,
+    /// so no acknowledgement would correct the old report.
     pub(crate) fn standby_follows(&mut self, standby: ServerId) {
         if !self.awaits_recovery() {
             self.backups.set_few_frames(standby, false);
@@ -280,13 +295,13 @@ impl ReplicaMap {
         self.has_successor &= any;
     }
 
-    /// Whether a server may run on this machine. Work on both at once then ends hardly sooner, and takes all
-    /// cores from the clients.
+    /// Whether `server` is in this master's failure domain, and so may share its machine. If both then work
+    /// on a repair at once, the repair ends hardly sooner, and takes all cores from the clients.
     pub(crate) fn may_share_cores(&self, server: ServerId) -> bool {
         self.backups.copyset.share_a_domain(self.config.me, server)
     }
 
-    /// Takes the other servers with backups from a new server list.
+    /// Updates what [`Self::does_healing_wait`] needs. `listed` has the other backups in a new server list.
     pub(super) fn set_listed_backups(&mut self, listed: &[ServerId]) {
         if !self.awaits_recovery() {
             self.usual_backups = listed.len();
@@ -298,29 +313,32 @@ impl ReplicaMap {
         self.newest_backup = self.newest_backup.max(newest);
     }
 
-    /// Whether paced copies wait for a recovery, or for the crashed server to return with its replicas. Once
-    /// a server of another machine has come in its place, they do not: the recovery then lasts until that one
-    /// has its tablets.
+    /// Whether paced copies wait. They wait at the start of a recovery, because the recovery is more urgent,
+    /// and because the crashed server may return with its replicas.
     ///
-    /// The servers of a machine return one after the other, and all are awaited. Otherwise the first one would get
-    /// copies of the replicas that the others are about to bring back, and would later pass those copies on.
+    /// The wait ends early when a new server in another failure domain has joined. The recovery then lasts
+    /// until the tablets have moved to that server, which is no reason to delay the copies.
+    ///
+    /// But the cluster must also have as many backups as before the crash, because the servers of one machine
+    /// return one after the other. Otherwise the first server would get copies of the replicas that the
+    /// others are about to bring back, and would later have to pass those copies on.
     pub(super) fn does_healing_wait(&self) -> bool {
         self.is_recovering() && (!self.has_successor || self.lacks_backups)
     }
 
-    /// Whether backups keep the replicas of a crashed master.
+    /// Whether a crashed master is not fully recovered yet, so that backups still keep its replicas.
     pub(crate) fn awaits_recovery(&self) -> bool {
         self.recovering_since.is_some()
     }
 
-    /// Whether a recovery is in progress in the cluster. Background work yields to it for a limited
-    /// time.
+    /// Whether a recovery has begun within [`RECOVERY_PRIORITY_PERIOD`], and is still in progress. Background
+    /// copies yield to it.
     pub(crate) fn is_recovering(&self) -> bool {
         self.recovers_for_less_than(RECOVERY_PRIORITY_PERIOD)
     }
 
-    /// Whether replicas of a crashed master take frames that are likely to come back: its recovery
-    /// frees them.
+    /// Whether frames are likely to become free soon, because a recovery is in progress that will free the
+    /// crashed master's replicas.
     pub(crate) fn frees_frames_soon(&self) -> bool {
         self.recovers_for_less_than(FRAME_RETURN_TIMEOUT)
     }
@@ -330,8 +348,8 @@ impl ReplicaMap {
         self.recovering_since.is_some_and(is_recent)
     }
 
-    /// Checks each segment's replicas and queue, and compares them with `log`. This holds whatever
-    /// backups answer, and also before a replication pass has seen the log's latest changes.
+    /// Checks each segment's replicas and queue, and compares them with `log`. The checks must pass whatever
+    /// the backups answer, and also before a replication pass has seen the log's latest changes.
     ///
     /// # Panics
     /// If an invariant is violated.

@@ -38,8 +38,9 @@ impl Replication {
         self.reattaching.connected(&self.map, server);
     }
 
-    /// The connection to a backup broke or could not be made: heads replace it at once, and so do
-    /// segments that were being copied to it.
+    /// The connection to a backup broke or could not be made. The master abandons that backup's replicas of
+    /// heads and its unfinished copies at once. Closed and synced replicas stay until the backup is declared
+    /// crashed.
     pub(crate) fn link_down(&mut self, server: ServerId) {
         self.disconnect(server, "its connection broke");
     }
@@ -59,7 +60,8 @@ impl Replication {
             // Not a warning, because every orderly shutdown causes it.
             tracing::info!(backup = %server, reason, "a backup is replaced");
         }
-        // This backup can no longer report that it has synced its closed replicas.
+        // Abandon the closed replicas that are not synced too, because the backup cannot report their sync
+        // without a connection.
         let is_unsynced = |id: &&SegmentId| {
             let replicas =
                 self.map.segments.get(*id).into_iter().flat_map(|segment| &segment.replicas);
@@ -85,7 +87,7 @@ impl Replication {
         let held = self.map.segments.iter().filter(|(_, s)| s.is_on(server));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
         for id in held {
-            // First, because it looks at the replica's progress.
+            // `remember` reads the replica's progress, which `abandon_replica` discards.
             self.reattaching.remember(&self.map, server, id);
             self.map.abandon_replica(id, server);
         }
@@ -93,8 +95,8 @@ impl Replication {
         self.map.abandoned.forget(server);
     }
 
-    /// `server` took over the frames of `old` by restarting with its directory: the replicas in
-    /// them are freed once their segments are whole elsewhere.
+    /// Records that `server` has restarted with the directory of `old`, and so has inherited its replicas.
+    /// Those that are not reattached are freed once their segments are fully replicated elsewhere.
     pub(crate) fn inherited(&mut self, server: ServerId, old: ServerId) {
         self.map.backups.inherit_frames(server, old);
         self.links.keep_if_used(&self.map, server);

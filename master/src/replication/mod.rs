@@ -1,47 +1,79 @@
-//! Replication: keeps k replicas of every segment, and tracks the durable position.
+//! Replication: keeps a replica of every segment on k backups, and decides when a write is durable.
 //!
-//! A write may be acknowledged once every backup of the head has it in memory. Then any one replica
-//! suffices for a recovery. The hard part is that backups come and go: one that was replaced may return
-//! with a short replica, and a recovery must not take that for the end of the log. So each set of backups
-//! has an *epoch*, and the coordinators record a change before the master relies on it.
+//! # When a write is durable
+//! A write is *durable* when every backup of the head has acknowledged that the write is in its memory. Only
+//! then does the client get its reply. The master waits for all backups, and not for a majority, so that any
+//! one replica is enough for a recovery. Disks come later: `syncing.rs` tracks them.
 //!
-//! Say that the head has 1,000 bytes, and its backups are B and C:
+//! Say that k = 2, the head's backups are B and C, and the log is durable up to byte 800. A client's write
+//! takes bytes 800 to 1,000:
 //!
 //! ```text
-//!  event                                 B       C     D       epoch   durable up to
-//!  B and C acknowledge                   1,000   800           1         800
-//!  C crashes; D gets the head from 0     1,000   800     400   2         800
-//!  B and D have all, under epoch 2       1,000   800   1,000   2         800
-//!  the coordinators record epoch 2       1,000   800   1,000   2       1,000
+//!  event                            B has   C has   durable up to   the client
+//!  the master appends, and sends      800     800     800           waits
+//!  B acknowledges                   1,000     800     800           waits
+//!  C acknowledges                   1,000   1,000   1,000           gets its reply
 //! ```
 //!
-//! From the last line on, a recovery ignores C's replica. `steps.rs` decides what to send, `acks.rs` takes
-//! the answers, and `ReplicatedSegment::advance` moves the durable position.
+//! `ReplicatedSegment::advance` in `segment.rs` makes this decision.
+//!
+//! # When a backup is lost
+//! Say instead that C's connection breaks before C has the write. The master *abandons* C's replica, and
+//! copies the whole head to another backup, D. But C may still have its 800 bytes. If the master replied as
+//! soon as D has the write, and then crashed, a recovery could find C's replica. It would take byte 800 for
+//! the end of the log, and lose an acknowledged write.
+//!
+//! So each set of a head's backups has a number, its *epoch*, which the backups store with their replicas.
+//! The coordinators *record* the new epoch before the master replies. From then on, a recovery ignores the
+//! open replicas of lower epochs.
+//!
+//! ```text
+//!  event                              B has   C has   D has   sent epoch   durable up to
+//!  B acknowledges the write           1,000     800           1              800
+//!  C is lost; D gets the head from 0  1,000     800     400   2              800
+//!  B and D have all, under epoch 2    1,000     800   1,000   2              800
+//!  the coordinators record epoch 2    1,000     800   1,000   2            1,000
+//! ```
+//!
+//! The client sees only a delay. If the master crashes before the last line, a recovery may end the log at
+//! byte 800. That is correct, because the client has had no reply. `epochs.rs` decides when to ask for the
+//! record. If no backup can replace C, writes wait and then fail (`shortage.rs`), or continue with fewer
+//! copies once C is declared crashed (`degraded.rs`).
+//!
+//! A closed segment never changes, so its replicas cannot become stale, and replacing one needs no epoch. The
+//! master copies C's closed segments to other backups in the background, once C is declared crashed
+//! (`healing.rs`).
+//!
+//! # How the code runs
+//! The server *drives replication* after writes, after acknowledgements and on a timer. Each such call is one
+//! *replication pass*. In a pass, `Replication::reconcile` compares the log with what the backups have been
+//! sent and have acknowledged, and derives the next messages from the difference. So a failure needs no
+//! procedure of its own: it changes the state, and the next pass sends what is missing.
+//!
+//! `map.rs` has that state, and `tasks.rs` lists the tasks of a pass. `steps.rs` decides what to send, and
+//! `acks.rs` handles the acknowledgements.
 //!
 //! # Invariants
-//! 1. Nothing is durable in a head until every one of its k backups holds it under the head's
-//!    replication epoch. That epoch is recorded at the coordinator, unless it is the first, or
-//!    leaves no replica behind: `reinstating.rs`.
-//! 2. From the first message of a change of a head's backups until its end, nothing more becomes
-//!    durable in it (rule `record-backup-change`). Each attempt uses a fresh epoch.
-//! 3. A head is closed on its backups only after the next one is open on all of its own; nothing
-//!    is durable in the next one before its active mark is, which is appended only once the
-//!    previous head is closed on all its backups (rule `open-new-head-first`).
+//! 1. A byte of a head is durable only when all k backups hold it under the head's epoch. The coordinators
+//!    have recorded that epoch, with two exceptions, in which no stale replica exists: a head's first epoch,
+//!    and an epoch whose set has taken back all replaced backups (`reinstating.rs`).
+//! 2. While a head changes its backups, nothing more becomes durable in it (rule `record-backup-change`).
+//!    Each attempt at a change uses a new epoch.
+//! 3. A roll over has three steps (rule `open-new-head-first`). The new head opens on all its backups. Then
+//!    the old head closes on all its backups. Then the master appends the *active mark* to the new head.
+//!    Nothing in the new head is durable before that mark is.
 //! 4. A replica that replaces another counts only when it is complete (rule `record-backup-change`).
-//! 5. A segment in neither `ReplicaMap::active` nor `ReplicaMap::lacking` is closed on k backups,
-//!    so far as they live.
-//! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.
-//! 7. Copies of closed segments do not make clients wait: `healing.rs`, `paths.rs`.
-//! 8. What a replication pass does is bounded by what is open or being copied, not by the log's size.
-//! 9. The first message on each connection to a backup lists the log's segments. The backup frees
-//!    all other replicas of this log, so a lost message leaks no frames.
-//! 10. Nothing that a power failure would need is freed: `syncing.rs`.
-//! 11. Copies go to different failure domains where they can: `copyset.rs`, `spreading.rs`.
-//! 12. While servers are missing, a smaller number may stand for k in 1 and 3: `degraded.rs`.
-//!
-//! Nothing follows a script. In each *replication pass*, `Replication::reconcile` derives the next messages from the
-//! difference between the log and what the backups have acknowledged. `map.rs` has that state, and
-//! `tasks.rs` lists the tasks that work on it.
+//! 5. A segment that is in neither `ReplicaMap::active` nor `ReplicaMap::lacking` is closed on k backups,
+//!    unless one of them has crashed and the master does not know that yet.
+//! 6. Reads need a lease from every backup that could supply a head to a recovery (`lease.rs`).
+//! 7. Copies of closed segments do not make clients wait (`healing.rs`, `paths.rs`).
+//! 8. The work of a replication pass depends on the segments that are open or being copied, and not on the
+//!    log's size.
+//! 9. The first message on each connection to a backup lists the log's segments, and the backup frees all
+//!    other replicas of this log. So a lost request to free a replica leaks no frame.
+//! 10. No replica is freed that a recovery after a power failure would need (`syncing.rs`).
+//! 11. The copies of a segment go to different failure domains where possible (`copyset.rs`, `spreading.rs`).
+//! 12. While servers are missing, a smaller number may replace k in invariants 1 and 3 (`degraded.rs`).
 
 mod abandoned;
 mod acks;

@@ -1,9 +1,13 @@
-//! Gives a backup that joins the copyset its share of the closed segments.
+//! Gives a *newcomer*, a backup that joins the copyset, its share of the existing replicas.
+//!
+//! Otherwise a new server would fill only as new segments are written, while the old backups stay full. Say
+//! that three backups hold 40 replicas each, and a fourth joins. The share is 120 / 4 = 30, so the master
+//! relocates replicas from the fullest backups until the newcomer has 30.
 //!
 //! # Invariants
 //! 1. Replicas are relocated as in `spreading.rs`: one at a time, and never with fewer than k copies.
-//! 2. Only newcomers get replicas this way, and only once. So random imbalance causes no
-//!    relocation.
+//! 2. Only a newcomer gets replicas this way, and only until it first reaches its share. So the imbalance
+//!    that random placement causes later leads to no relocation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,7 +92,8 @@ impl Newcomers {
                 // An even load must not cost a failure domain.
                 count(*from) > share && beside(to) <= beside(*from)
             });
-            // The fullest backup mostly has a replica to give, which ends the search early.
+            // Try the fullest backup first. It usually has a suitable replica, which saves a search of all
+            // segments.
             let max = counts.values().max().copied();
             let of_fullest = choices.clone().rfind(|(.., from)| Some(count(*from)) == max);
             let best = of_fullest.or_else(|| choices.max_by_key(|(.., from)| count(*from)));

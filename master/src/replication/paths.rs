@@ -1,35 +1,37 @@
 //! RTT estimation, congestion windows and timeouts for the network path to each backup.
 //!
-//! All messages to a backup share one connection. At 100 Mbit/s, 2 MiB in flight take 170 ms, and a
-//! lease renewal behind them would be that late. So windows apply backpressure, and follow the
-//! measured round-trip time (RTT).
+//! All messages to a backup share one connection. At 100 Mbit/s, 2 MiB in flight take 170 ms, and a lease
+//! renewal behind them would be that late. So a *window* limits the bytes in flight, and follows the measured
+//! round-trip time (RTT). A backup is *distant* if its RTT without queueing is at least 0.5 ms, and *near*
+//! otherwise.
 //!
 //! # Invariants
-//! 1. A head's bytes wait in the log and not in the network, where they would delay leases,
-//!    heartbeats and probes. Its window shrinks only for delays that matter to those.
-//! 2. All copies of closed segments to one backup share a window. If the backup is distant, that
-//!    window keeps the queue so short that clients hardly notice it.
-//! 3. A backup's own latency at most doubles its timeout. A longer timeout requires slow replies
-//!    from another backup, which show that a replacement would be no faster.
+//! 1. A head's bytes wait in the log and not in the network, where they would delay leases, heartbeats and
+//!    probes. The head's window shrinks only for delays that are long enough to harm those messages.
+//! 2. All copies of closed segments to one backup share a window. If the backup is distant, that window keeps
+//!    the network's queue so short that clients hardly notice it.
+//! 3. A backup's own latency at most doubles its timeout. A longer timeout requires slow replies from another
+//!    backup, which show that a replacement would be no faster.
 //!
 //! # The timeout of a backup
-//! On a fast link, the timeout is three eighths of a lease. A backup that is only behind a queue
-//! gets more time, because another copy of the head would lengthen that queue:
+//! On a fast link, the timeout is three eighths of a lease: 75 ms by default. A backup whose messages only
+//! wait in a queue gets more time, because replacing it would add a copy of the head to that queue:
 //!
 //! - An answer to any earlier message on the connection restarts the timeout.
-//! - The timeout is at least twice the slowest recent answer, plus the round trips that TCP needs
-//!   for the message's bytes.
+//! - The timeout is at least twice the slowest recent answer, plus the round trips that TCP needs for the
+//!   message's bytes.
 //! - Slow answers of other backups can raise the timeout to four leases.
 //!
 //! # When a window shrinks
-//! An answer is late after one and a half round trips, but not before 30 ms. For closed segments on
-//! a path with a round trip of 0.5 ms or more, that minimum is one round trip plus 2 ms.
+//! A window shrinks when an answer is late, which means that it took more than one and a half round trips.
+//! Short delays are ignored. For a head, an answer is never late before 30 ms. For a copy to a distant
+//! backup, it is never late before one round trip plus 2 ms.
 //!
 //! # Limits
-//! - Only a message that reaches the end of the log has a certificate. While writes arrive faster
-//!   than the link carries them, none is acknowledged until the writers wait or the head is full.
-//! - Healing is slow if a distant backup is always late, such as one with `--sync-every 0` on a
-//!   slow disk.
+//! - Only a message that reaches the end of the log has a certificate. While writes arrive faster than the
+//!   link carries them, no message reaches the end. So no write is acknowledged until the writers wait or the
+//!   head is full.
+//! - Healing is slow if a distant backup always answers late, as with `--sync-every 0` on a slow disk.
 //! - On a narrow link to a near backup, copies can delay clients by tens of milliseconds.
 
 use std::collections::BTreeMap;
@@ -45,8 +47,8 @@ use super::replica::{COPY_IN_FLIGHT, MAX_BYTES_IN_FLIGHT, Replica, SendLimits, U
 pub(crate) const MIN_HEAD_WINDOW: u32 = 64 << 10;
 /// The first and smallest window of the copies to a distant backup.
 const MIN_COPY_WINDOW: usize = 16 << 10;
-/// Lower bound for the RTT samples of the head window. A busy machine causes such delays too, and
-/// smaller messages would only add to its work.
+/// The head's window treats shorter RTT samples as this long, so that they never shrink it. A busy machine
+/// causes such delays too, and smaller messages would only add to its work.
 const HARMLESS_DELAY: Duration = Duration::from_millis(20);
 /// RTT from which a backup is *distant*: the network dominates latency, not the machines.
 const DISTANT_RTT: Duration = Duration::from_micros(500);
@@ -58,7 +60,7 @@ const SLOW_START_BYTES: u32 = 14 << 10;
 /// Maximum standing queue delay that a window may count as base RTT. Without a bound, windows that
 /// share a link would inflate each other.
 const STANDING_QUEUE: Duration = Duration::from_millis(30);
-/// The same bound for copies that yield to clients.
+/// The same bound for paced copies, which must not delay clients.
 const PACED_QUEUE: Duration = Duration::from_millis(2);
 /// Minimum time and number of samples before the base RTT may rise. All samples must exceed it.
 const REMEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -182,8 +184,8 @@ impl BackupPaths {
         self.paths.get(&backup).is_some_and(BackupPath::is_distant)
     }
 
-    /// The pieces of a copy that keep the link to a near backup busy. Within one machine that is one,
-    /// and further ones would only take the cores from the clients.
+    /// How many pieces in flight keep the link to a near backup busy. Within one machine, one piece is
+    /// enough, and more would only take the cores from the clients.
     pub(super) fn near_pieces(&self, backup: ServerId) -> usize {
         let round_trip = self.paths.get(&backup).and_then(|path| path.round_trip);
         let on_the_way = round_trip.unwrap_or_default().as_micros() / PIECE_TIME.as_micros();
@@ -249,7 +251,8 @@ impl BackupPath {
         self.answers += 1;
         self.min_rtt = self.min_rtt.min(elapsed);
         if self.answers >= REMEASURE_SAMPLES && now >= self.measured_at + REMEASURE_INTERVAL {
-            // A smaller rise may be the queue that the copies to a distant backup keep.
+            // For a distant backup, accept only a large rise. A small rise may be the queue that this
+            // master's own copies cause.
             if round_trip < DISTANT_RTT || self.min_rtt > (round_trip + PACED_QUEUE) * 2 {
                 round_trip = self.min_rtt;
             }

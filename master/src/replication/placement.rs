@@ -1,13 +1,19 @@
 //! Placement: which backups get a segment's replicas.
 //!
-//! The choice is random among the best members of the copyset that lack the segment. The criteria
-//! are, in order: a disk below its budget, a failure domain with few copies, no earlier damage to
-//! this segment, and a disk that syncs on time. The shell supplies the seed, so that a simulation is
-//! deterministic.
+//! The master ranks the members of its copyset that lack the segment, and chooses at random among the best.
+//! The criteria are, in order:
+//!
+//! 1. The backup's disk is below its budget of unsynced bytes.
+//! 2. The backup's failure domain has the fewest copies of the segment, including the master's own.
+//! 3. The backup has had no damaged replica of this segment.
+//! 4. The backup's disk syncs on time.
+//! 5. The backup is the master's standby, and has enough frames.
+//!
+//! The shell supplies the random seed, so that a simulation is deterministic.
 //!
 //! # Invariants
-//! 1. Among healthy backups nothing outweighs the domain. Otherwise `spreading.rs` would relocate the
-//!    same replica for ever.
+//! 1. Among healthy backups, no criterion outweighs the failure domain. Otherwise `spreading.rs` would
+//!    abandon a replica for its domain, placement would choose the same backup again, and so on for ever.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +43,8 @@ pub(super) fn place(
     let stalled = copies.filter(|copy| is_stalled(now, copy)).map(|copy| copy.backup);
     let mut unfit = BTreeSet::from_iter(stalled.chain(map.backups.with_late_acks()));
     let segment = map.segments.get_mut(&id).expect("a segment that lacks replicas is in the map");
-    // Each try voids the record in flight, so tries of a full backup could keep a slow one from ending.
+    // Adding a backup begins a new epoch, which makes the record in flight obsolete. If the master kept
+    // retrying a full backup, a slow record would never finish.
     if segment.change.is_some_and(|change| change.stage.is_recording()) {
         unfit.extend(map.backups.last_seen_full());
     }

@@ -1,10 +1,15 @@
 //! Reuses the closed replicas that a restarted backup has inherited, instead of copying them again.
 //!
+//! A server that restarts gets a new id, but its directory still has the replicas of its crashed predecessor.
+//! That server is the predecessor's *heir*. For each segment that the predecessor held, the master sends the
+//! heir an *offer*: the last message of a copy, with the certificate but without bytes. If the inherited
+//! replica matches, the heir acknowledges, and the replica is *reattached*. So a segment of 8 MiB costs one
+//! small message.
+//!
 //! # Invariants
-//! 1. Only a replica that counted as closed when its backup crashed is offered. So none is that was
-//!    known to be damaged, or whose disk had failed (rule `reattach-only-certified`).
-//! 2. The offer is the last message of a copy, without bytes. A backup that lacks the replica
-//!    refuses it, and the segment is healed as usual.
+//! 1. The master offers only a replica that counted as closed when its backup crashed. It offers no replica
+//!    that was known to be damaged, or whose disk had failed (rule `reattach-only-certified`).
+//! 2. An heir that lacks the replica refuses the offer, and the segment is healed as usual.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,15 @@
-//! Ends a change of a head's backups that the coordinators do not record (rule `record-backup-change`).
+//! Ends a change of a head's backups when the coordinators cannot record it (rule `record-backup-change`).
 //!
-//! A backup may stall just as the coordinators lose their majority. The master has begun to replace it,
-//! and would serve nothing until they return. But a record only outdates the replicas that a change leaves
-//! behind. So once those backups answer again, the head takes them back beside the new ones:
+//! A backup may stall just as the coordinators lose their majority. The master has begun to replace that
+//! backup, and would serve nothing until the coordinators return. But the only purpose of a record is to make
+//! recoveries ignore the replicas of replaced backups. If those backups get all writes again, no record is
+//! needed. So once they answer, the master *reinstates* them: it takes them back beside the new backups.
+//!
+//! Say that k = 2, and the head is on B and C. The granters are the backups whose lease reads need
+//! (`lease.rs`):
 //!
 //! ```text
-//!  event                                    backups   lease granters   epoch   clients
+//!  event                                    backups   granters   epoch   clients
 //!  C stalls, and D replaces it              B D       B C D      2       wait
 //!  the record of epoch 2 fails              B D       B C D      2       wait
 //!  C answers, and is reinstated             B D C     B C D      3       wait
@@ -13,13 +17,14 @@
 //!  the head closes early                    B D
 //! ```
 //!
-//! D must stay too: it has a complete replica, and the record may have been decided without an answer.
-//! Epoch 3 counts either way, since a recovery takes the recorded epoch or any later one.
+//! D must stay too, for two reasons. D has a complete replica, which a recovery could use. And the
+//! coordinators may have recorded epoch 2, with only their answer lost. Epoch 3 is valid either way, because
+//! a recovery accepts the recorded epoch and every later one.
 //!
 //! # Invariants
-//! 1. A change ends without a record only if its set has every lease granter, and k or more backups. The
-//!    coordinators must know of each shorter head (rule `record-degraded-head`).
-//! 2. Only a head has more than k backups, and each one beyond k is a lease granter.
+//! 1. A change ends without a record only if its set has every granter, and at least k backups. The
+//!    coordinators must know of each head with fewer (rule `record-degraded-head`).
+//! 2. Only a head has more than k backups, and each backup beyond k is a granter.
 
 use ramkeep_wire::{Micros, SegmentId};
 
@@ -33,7 +38,8 @@ pub(super) fn reinstate_backups(now: Micros, map: &mut ReplicaMap, id: SegmentId
     };
     planted::hook!(NEVER_REINSTATE => return);
     let missing = Vec::from_iter(head.missing_granters());
-    // While one is away, the change needs its record, and the others would only delay that.
+    // While one replaced backup is silent, the change needs its record anyway. Taking back the others would
+    // begin a new epoch, and only delay that record.
     if !missing.iter().all(|backup| map.backups.answers(now, *backup)) {
         return;
     }

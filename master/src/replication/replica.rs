@@ -1,8 +1,12 @@
 //! One replica's progress, and the next message that it implies.
 //!
-//! The log gives a replica's goal, and acknowledgements give its state. The next message follows
-//! from the difference. A replica whose connection breaks before it is closed is abandoned and
-//! replaced. If the same backup is chosen again, it only compares the bytes that it already has.
+//! The master tracks what it has sent to each replica, what the backup has acknowledged, and what the backup
+//! has synced. If the segment has 1,000 bytes and 800 were sent, the next message carries bytes 800 to 1,000.
+//! A long remainder goes in several *pieces*. Only the piece that reaches the segment's end is *complete*,
+//! and carries a certificate.
+//!
+//! A replica whose connection breaks before it is closed is abandoned and replaced. If the same backup is
+//! chosen again, it only compares the bytes that it already has.
 
 use std::collections::VecDeque;
 
@@ -10,18 +14,19 @@ use ramkeep_wire::limits::{MAX_REPLICATE_BYTES, MAX_REPLICATES_IN_FLIGHT, MAX_UN
 use ramkeep_wire::replicate::{ReplicateAck, flags};
 use ramkeep_wire::{Micros, ReplicationEpoch, ServerId};
 
-/// Concurrent copies of closed segments that no backup holds, or that were never synced (rule `bound-suspicion`).
+/// The most urgent copies at a time (rule `bound-suspicion`). A copy is urgent if no backup holds its closed
+/// segment, or if the segment was never synced.
 pub(super) const MAX_COPIES: usize = 3;
 
-/// Concurrent copies of all other closed segments. These copies take turns anyway.
+/// The most paced copies at a time. Paced copies share a few pieces in flight, so they take turns anyway.
 pub(super) const MAX_PACED: usize = 2;
 
-/// Maximum bytes per piece of a segment, so that it does not delay the head's messages. With its
-/// header, it fits a connection's receive buffer.
+/// The largest piece of a segment. A larger piece would delay the head's messages behind it. A piece and its
+/// header fit into a connection's receive buffer.
 pub(super) const COPY_CHUNK: u32 = 248 << 10;
 
-/// Bytes that a copy may have in flight even if others fill the window. So each copy advances, and
-/// detects an unresponsive backup.
+/// The bytes that a copy may have in flight even if other copies fill the window. So every copy advances, and
+/// times out if its backup does not answer.
 const MIN_PIECE: u32 = 4 << 10;
 
 /// Pieces in flight of a copy of a closed segment, unless the backup is distant.
@@ -67,14 +72,14 @@ pub(super) struct ReplicaGoal {
     pub(super) epoch: ReplicationEpoch,
     /// Whether to close it: the segment is sealed, and a newer head is open on all its backups.
     pub(super) close: bool,
-    /// Whether to ask for a lease: a recovery could take the segment for the log's end.
+    /// Whether to ask for a lease. That is so for a head, which a recovery could take for the log's end.
     pub(super) lease: bool,
 }
 
 /// Flow control limits for one replica.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SendLimits {
-    /// Bytes in flight, past which nothing more is sent.
+    /// The bytes in flight at which the replica gets no more than [`MIN_PIECE`].
     pub(super) window: u32,
     /// The bytes of the window that other replicas use.
     pub(super) taken: u32,
@@ -111,16 +116,19 @@ pub(super) struct NextMessage {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
     pub(super) backup: ServerId,
-    /// Whether its bytes were sent to a predecessor of the backup.
+    /// Whether the backup has inherited this replica from before its restart, so that no bytes are sent
+    /// (`reattaching.rs`).
     pub(super) is_reattached: bool,
-    /// Whether the backup was a lease granter when it was chosen, because of a replica that was abandoned.
+    /// Whether the backup was a lease granter already when it was chosen. It may then still have an abandoned
+    /// replica of this head.
     pub(super) was_granter: bool,
     pub(super) sent: Progress,
     pub(super) acked: Progress,
     /// The state that is synced. Without a disk, this follows the acknowledged state.
     pub(super) synced: SyncedProgress,
-    /// The durable length when this backup was chosen, if some of it was on no disk. The backup
-    /// cannot know how old those bytes are.
+    /// The length that this backup must sync before it counts as on time for `--sync-every`. It is the
+    /// durable length when the backup was chosen, or 0 if all of that was on some disk. The backup sees these
+    /// bytes as new, so only the master knows that they may be overdue.
     pub(super) overdue: u32,
     /// Whether a sync query is in flight.
     is_query_in_flight: bool,
@@ -186,7 +194,7 @@ impl Replica {
         })
     }
 
-    /// Records that `step` was sent under `epoch`, while others had `taken` bytes of the window.
+    /// Records that `step` was sent under `epoch`, while other replicas used `taken` bytes of the window.
     pub(super) fn sent(
         &mut self,
         now: Micros,
@@ -257,8 +265,8 @@ impl Replica {
         acked.closed |= ack.flags & flags::CLOSED != 0;
     }
 
-    /// Applies a sync notice. A notice that exceeds the acknowledgements describes an abandoned
-    /// replica of the same segment.
+    /// Applies a sync notice. A notice that claims more than the backup has acknowledged is ignored, because
+    /// it describes an earlier, abandoned replica of the same segment.
     pub(super) fn notified(&mut self, notice: &ReplicateAck) {
         let is_closed = notice.flags & flags::CLOSED != 0;
         if notice.length <= self.acked.certified && (self.acked.closed || !is_closed) {
@@ -296,8 +304,8 @@ impl Replica {
         may_send
     }
 
-    /// Whether it holds the first `length` bytes under a certificate of `epoch`, or is closed: a
-    /// closed replica is never outdated.
+    /// Whether the backup has acknowledged the first `length` bytes under a certificate of `epoch` or a later
+    /// one. The epoch does not matter for a closed replica, which cannot become stale.
     pub(super) fn holds(&self, length: u32, epoch: ReplicationEpoch) -> bool {
         let current = self.acked.closed || self.acked.epoch >= epoch;
         self.acked.opened && self.acked.certified >= length && current

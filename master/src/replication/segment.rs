@@ -1,4 +1,7 @@
 //! The replication of one segment: its replicas, its epoch, and a change of its backups.
+//!
+//! [`ReplicatedSegment::advance`] decides which bytes are durable. The other functions keep the state for
+//! that decision. `mod.rs` explains epochs with an example.
 
 use ramkeep_wire::replicate::ReplicateAck;
 use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
@@ -8,7 +11,7 @@ use super::replica::Replica;
 /// A change of an open segment's set of backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BackupChange {
-    /// The epoch that the new set holds; fresh for every attempt.
+    /// The epoch that is sent to the new set. Every attempt at the change uses a new epoch.
     pub(super) epoch: ReplicationEpoch,
     pub(super) stage: ChangeStage,
 }
@@ -22,13 +25,15 @@ pub(super) struct BackupChange {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChangeStage {
-    /// The head is copied to the new set. No record of this epoch was requested.
+    /// The master copies the head to the new set. It has not asked the coordinators to record this epoch yet.
     Copying,
     /// The coordinators have been asked to record the epoch.
     Recording,
-    /// A record has failed, so the head takes back the replaced backups (`reinstating.rs`).
+    /// The request to record the epoch has failed. The master takes the replaced backups back as soon as they
+    /// answer, because the change then needs no record (`reinstating.rs`).
     Reinstating,
-    /// The record is requested again. The head still takes back the replaced backups meanwhile.
+    /// The master has repeated the request. Meanwhile it still takes the replaced backups back if they
+    /// answer.
     RecordingAgain,
 }
 
@@ -39,36 +44,44 @@ impl ChangeStage {
     }
 }
 
+/// What the master knows of the replicas of one segment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplicatedSegment {
-    /// The epoch recorded at the coordinator, or one that needs no record, such as the first.
+    /// The epoch in force. The coordinators have recorded it, unless it needs no record, as the first epoch
+    /// does not.
     pub(super) epoch: ReplicationEpoch,
     /// The highest epoch ever tried.
     max_epoch: ReplicationEpoch,
     pub(super) change: Option<BackupChange>,
     pub(super) replicas: Vec<Replica>,
-    /// The complete replicas that were abandoned, until the segment is closed on k others. A
-    /// backup that has stopped in order still has it.
+    /// The replicas that were complete when the master abandoned them. They are listed until the segment is
+    /// closed on k other backups. A backup that has stopped in order still has such a replica, so a server
+    /// that stops may count it as a copy (`count_trusted`).
     pub(super) former: Vec<Replica>,
-    /// Whether it was ever closed on k backups. Lost replicas are then copied without a new epoch.
+    /// Whether the segment was ever closed on k backups, or is a survivor. Such a segment cannot be the log's
+    /// end, so a lost replica is replaced without a new epoch. False means that the segment is a head.
     pub(super) closed_everywhere: bool,
-    /// Whether it is a survivor not yet closed on k backups and synced. Its sources hold its data.
+    /// Whether the segment is a survivor that is not yet closed on k backups and synced. Until then, a
+    /// recovery finds its data in the cleaner's sources.
     pub(super) is_new_survivor: bool,
-    /// Whether it was ever closed on disks, after all heads before it.
+    /// Whether the segment was ever closed on the backups' disks. For a head, all earlier heads must have
+    /// been too.
     pub(super) was_synced: bool,
+    /// The length of a head's durable part. Only [`Self::advance`] raises it.
     pub(super) durable: u32,
     /// The greatest length that an abandoned replica had synced.
     synced_before: u32,
     /// The greatest length sent to any replica.
     pub(super) max_sent: u32,
-    /// All backups that were ever chosen for the segment, each named by the first owner of its
-    /// frames.
+    /// All backups that were ever chosen for the segment. Each is named by the first owner of its frames
+    /// (`Backups::frames`), so that it is recognised after a restart under a new id.
     ever_in: Vec<ServerId>,
-    /// The backups from which a recovery could get this head: each was sent a complete replica
-    /// under the recorded epoch or a later one. Reads need a lease from all of them.
+    /// The *lease granters*: the backups from which a recovery could get this head. Each was sent a complete
+    /// replica under the recorded epoch or a later one. Reads need a lease from all of them (`lease.rs`).
     pub(super) granters: Vec<ServerId>,
-    /// The lease granters that were chosen again, and lacked the space for the first message. They grant
-    /// no lease, so reads need a record without them.
+    /// The lease granters that were abandoned, were chosen again, and then refused the first message for lack
+    /// of space. They still have their old replica, but a refusal renews no lease. So reads can continue only
+    /// when an epoch without these backups is recorded.
     pub(super) full_granters: Vec<ServerId>,
 }
 
@@ -80,7 +93,8 @@ impl ReplicatedSegment {
         Self { epoch: FIRST_EPOCH, max_epoch: FIRST_EPOCH, ..Self::default() }
     }
 
-    /// A sealed survivor. It cannot be the log's end and only needs to be copied.
+    /// A sealed survivor. A survivor cannot be the log's end, so it is copied like a closed segment that has
+    /// lost all its replicas.
     pub(super) fn survivor() -> Self {
         Self { closed_everywhere: true, is_new_survivor: true, ..Self::new() }
     }
@@ -90,7 +104,7 @@ impl ReplicatedSegment {
         self.change.map_or(self.epoch, |change| change.epoch)
     }
 
-    /// Whether a record of the change has failed, and no backup was lost since.
+    /// Whether a request to record the current change has failed, and no backup was lost since.
     pub(super) fn is_reinstating(&self) -> bool {
         let stage = self.change.map(|change| change.stage);
         matches!(stage, Some(ChangeStage::Reinstating | ChangeStage::RecordingAgain))
@@ -118,9 +132,11 @@ impl ReplicatedSegment {
         self.granters.iter().copied().filter(|backup| !self.is_on(*backup))
     }
 
+    /// Adds `backup` to the set, with an empty replica. `frames` is the first owner of its frames.
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
         debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
-        // Adding to a set that is or may be recorded needs a new epoch.
+        // The coordinators store an epoch together with its backups. So a set that they have recorded, or may
+        // be recording, can grow only under a new epoch.
         let may_be_recorded = match self.change {
             None => self.epoch > FIRST_EPOCH,
             Some(change) => change.stage != ChangeStage::Copying,
@@ -142,7 +158,8 @@ impl ReplicatedSegment {
         }
     }
 
-    /// Adds a backup that should have all bytes of this closed segment already.
+    /// Adds a restarted backup that should have inherited a whole replica of this closed segment
+    /// (`reattaching.rs`).
     pub(super) fn reattach(&mut self, backup: ServerId) {
         debug_assert!(self.closed_everywhere, "only a closed segment is reattached");
         debug_assert!(!self.is_on(backup), "a backup has one replica of a segment");
@@ -165,18 +182,20 @@ impl ReplicatedSegment {
         self.ever_in.contains(&frames)
     }
 
-    /// Whether `server` is among its backups without holding a closed replica.
+    /// Whether `server` has a replica that is still in progress: of a head, or an unfinished copy of a closed
+    /// segment.
     pub(super) fn is_open_on(&self, server: ServerId) -> bool {
         let mut on = self.replicas.iter().filter(|r| r.backup == server);
         on.any(|replica| !self.closed_everywhere || !replica.acked.closed)
     }
 
-    /// Whether the segment has fewer than `k` open replicas.
+    /// Whether the set has fewer than `k` backups, or a backup that has not acknowledged its replica yet.
     pub(super) fn is_short(&self, k: usize) -> bool {
         self.replicas.len() < k || self.replicas.iter().any(|r| !r.acked.opened)
     }
 
-    /// Whether it has reinstated backups, so that one can leave without a replacement.
+    /// Whether the head has more than `k` backups, because some were taken back (`reinstating.rs`). A backup
+    /// can then leave without a replacement.
     pub(super) fn has_surplus(&self, k: usize) -> bool {
         self.replicas.len() > k
     }
@@ -186,7 +205,8 @@ impl ReplicatedSegment {
         ack.length <= self.max_sent && ack.epoch <= self.max_epoch
     }
 
-    /// Takes a backup out of the set, which needs a new epoch as long as the segment is open.
+    /// Takes a backup out of the set, and returns its replica. For a head, this begins a change with a new
+    /// epoch, because the backup may keep a replica that will become stale.
     pub(super) fn abandon_replica(&mut self, server: ServerId) -> Option<Replica> {
         let at = self.replicas.iter().position(|r| r.backup == server)?;
         let lost = self.replicas.remove(at);
@@ -198,8 +218,8 @@ impl ReplicatedSegment {
             self.former = former;
         }
         if !self.closed_everywhere {
-            // This ends reinstating. Otherwise a backup that keeps failing would be taken back
-            // before each record ends.
+            // Going back to `Copying` stops the reinstating. Otherwise a backup that keeps failing would be
+            // taken back again and again, each time with a new epoch, and no record would ever finish.
             self.new_attempt(ChangeStage::Copying);
         }
         Some(lost)
@@ -211,14 +231,16 @@ impl ReplicatedSegment {
             || (!self.closed_everywhere && replica.holds(self.durable.max(1), self.epoch))
     }
 
-    /// Leaves the first epoch, so that the head's backups are recorded.
+    /// Makes the coordinators record the head's backups. The first epoch is never recorded, so this begins a
+    /// change to the second, unless the head has had a change already.
     pub(super) fn require_record(&mut self) {
         if self.max_epoch == FIRST_EPOCH {
             self.new_attempt(ChangeStage::Copying);
         }
     }
 
-    /// Begins an attempt with a fresh epoch. A head that is reinstating continues to do so.
+    /// Begins a new attempt at the change, with a new epoch. If the head is taking back its replaced backups,
+    /// it continues to do so.
     fn raise_epoch(&mut self) {
         let stage =
             if self.is_reinstating() { ChangeStage::Reinstating } else { ChangeStage::Copying };
@@ -227,7 +249,8 @@ impl ReplicatedSegment {
 
     fn new_attempt(&mut self, stage: ChangeStage) {
         debug_assert!(!self.closed_everywhere, "only an open segment changes its epoch");
-        // A backup of a failed attempt may keep a short replica with that attempt's epoch.
+        // An epoch is never reused. A backup of a failed attempt may keep a short replica with that attempt's
+        // epoch, and a recovery would accept that replica if the same epoch were recorded later.
         let epoch = ReplicationEpoch(self.max_epoch.0 + 1);
         planted::hook!(REUSE_EPOCH if self.max_epoch > FIRST_EPOCH => let epoch = self.max_epoch);
         self.max_epoch = epoch;
@@ -252,8 +275,9 @@ impl ReplicatedSegment {
         self.closed_everywhere && self.replicas.iter().any(|r| !r.acked.closed)
     }
 
-    /// The epoch to record now, if any. The new set must have `min` or more backups, and each
-    /// must hold all durable bytes under that epoch.
+    /// Returns the epoch that the coordinators should record now, if any, and notes that the request is in
+    /// flight. The new set must have at least `min` backups, and each must hold all durable bytes under the
+    /// new epoch.
     pub(super) fn due_record(&mut self, min: usize) -> Option<ReplicationEpoch> {
         // Even if nothing is durable yet, each backup must have a certified replica.
         let durable = self.durable.max(1);
@@ -268,16 +292,19 @@ impl ReplicatedSegment {
         Some(change.epoch)
     }
 
-    /// `epoch` is recorded, or needs no record. Returns whether that completes the current change.
+    /// Puts `epoch` in force, because it is recorded or needs no record. Returns whether that completes the
+    /// current change.
     pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) -> bool {
-        // The answer may be for an attempt that has lost a backup since.
+        // If a backup was lost while the request was in flight, a newer attempt has begun, and this answer is
+        // obsolete.
         let is_current =
             self.change.is_some_and(|change| change.epoch == epoch && change.stage.is_recording());
         if is_current {
             debug_assert!(epoch > self.epoch, "each recorded epoch is higher than the last");
             self.epoch = epoch;
             self.change = None;
-            // Replicas outside the new set are outdated from now on.
+            // From now on, a recovery ignores the replicas outside the new set. So reads need no lease from
+            // their backups.
             self.granters = self.backups();
         }
         is_current
@@ -320,25 +347,41 @@ impl ReplicatedSegment {
         }
     }
 
-    /// Publishes what has become durable. `active_end`: where the head's active mark ends; nothing
-    /// before it counts (rule `open-new-head-first`).
+    /// Advances the head's durable length to what all its backups have acknowledged, and passes the new
+    /// length to `publish`. The replies to the writes up to that length may then leave. Returns whether the
+    /// length has grown.
+    ///
+    /// `k` is the number of backups that a write needs at present. `active_end` is the offset at which the
+    /// head's active mark ends, or `None` while the mark is not appended (rule `open-new-head-first`).
+    ///
+    /// Say that k = 2, 800 bytes are durable, and the active mark ends at byte 200:
+    ///
+    /// ```text
+    ///  acknowledged bytes   change of backups   durable   because
+    ///  B 1,000   C   800    none                  800     C lacks the write
+    ///  B 1,000              C is lost             800     one backup is too few
+    ///  B 1,000   D 1,000    not recorded yet      800     a recovery could still end at C's 800 bytes
+    ///  B 1,200   D 1,000    recorded            1,000     both backups have 1,000 bytes
+    /// ```
     pub(super) fn advance(
         &mut self,
         k: usize,
         active_end: Option<u32>,
         publish: impl FnOnce(u32),
     ) -> bool {
-        // Until the new set is recorded, a recovery may use the replica of a replaced backup. That
-        // one lacks all later writes.
+        // Until the coordinators record the new set, a recovery may use the replica of a replaced backup,
+        // which lacks all later writes. With fewer than k replicas, a write would have too few copies.
         if self.change.is_some() || self.replicas.len() < k {
             return false;
         }
         let counts = |r: &Replica| r.acked.closed || r.acked.epoch >= self.epoch;
         let acked = |r: &Replica| if counts(r) { r.acked.certified } else { 0 };
-        // A recovery may find any one replica, so the shortest decides.
+        // A recovery may find only one of the replicas, so the shortest decides. It accepts only bytes under
+        // a certificate, and no open replica of an older epoch, so nothing else counts here.
         let mut held = self.replicas.iter().map(acked).min().unwrap_or(0);
         planted::hook!(ONE_ACK_IS_ENOUGH => held = self.replicas.iter().map(acked).fold(0, u32::max));
-        // Without the active mark, a recovery may end the log at the previous head.
+        // Until all backups have the active mark, a recovery may end the log at the previous head, and would
+        // drop everything in this head.
         if active_end.is_none_or(|end| held < end) || held <= self.durable {
             return false;
         }

@@ -1,7 +1,7 @@
 //! Sends the list of the log's segments as the first message of each connection to a backup.
 //!
-//! A request to free a replica is lost if its connection breaks. The backup frees all that the list
-//! lacks, so such a loss leaks no frames.
+//! A request to free a replica is lost if its connection breaks. The backup frees each replica of this log
+//! whose segment is not in the list, so a lost request leaks no frame.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,9 @@ impl SegmentLists {
                 for id in syncing.leaving() {
                     planted::hook!(KEEP_FORGETS_LEAVING => break);
                     segments.push(id);
-                    // The backup may have inherited a replica, which no later list would free.
+                    // The list keeps this segment only until a sync, and no second list follows. The backup
+                    // may have inherited a replica of it, so schedule an explicit request to free that
+                    // replica.
                     map.abandoned.add(to, id);
                 }
                 segments.sort_unstable();

@@ -1,5 +1,7 @@
-//! Times a shortage of backups or frames, which decides whether writes wait or fail
-//! (rule `writes-need-enough-backups`).
+//! Measures how long the master has lacked backups or frames (rule `writes-need-enough-backups`).
+//!
+//! Writes wait during a short shortage, because a replacement is likely. After `--backup-wait` they fail,
+//! unless the leader may be about to take out the backup that causes the shortage.
 
 use ramkeep_wire::Micros;
 use ramkeep_wire::checkup::TAKE_OUT_TIME;
@@ -20,15 +22,16 @@ impl Shortage {
         self.short_since.is_some()
     }
 
-    /// Takes a backup's report of few frames, before `map` has it.
+    /// Notes the time if a backup's report of few frames may begin a shortage. Call it before `map` has that
+    /// report.
     pub(super) fn handle_few_frames(&mut self, now: Micros, map: &ReplicaMap) {
         if !map.runs_short_of_frames() {
             self.had_frames_at = now;
         }
     }
 
-    /// Records since when a head has too few open replicas. A backup that keeps refusing for
-    /// lack of frames does not count.
+    /// Records since when a head has too few open replicas. Only acknowledged replicas count, so choosing a
+    /// full backup again and again does not restart the timer.
     pub(super) fn run(&mut self, now: Micros, map: &ReplicaMap) {
         let replicas = map.target.of_heads();
         if !map.heads().any(|(_, head)| head.is_short(replicas)) {
@@ -44,11 +47,11 @@ impl Shortage {
         self.short_since.is_some_and(|since| now.since(since).as_micros() >= limit)
     }
 
-    /// Whether the leader may be about to take out a backup that is unreachable or full. Writes wait for
-    /// that instead of failing, also beyond `--backup-wait`.
+    /// Whether the leader may be about to take out a backup that is unreachable or full, after which writes
+    /// could continue with fewer copies. Writes then wait instead of failing, even beyond `--backup-wait`.
     pub(crate) fn may_degrade_soon(&self, now: Micros, map: &ReplicaMap) -> bool {
         let since = match map.runs_short_of_frames() {
-            // If even the minimum of backups lacks frames, taking one out would not help.
+            // If too few backups have frames even for degraded writes, taking one out would not help.
             true if map.backups.run_short_of_frames(map.target.minimum()) => None,
             true => Some(self.had_frames_at),
             false => self.short_since,

@@ -1,8 +1,10 @@
 //! Replaces backups that are connected, but too slow.
 //!
-//! Every write waits for the slowest backup of the head, so a hung one must go. But its replacement
-//! needs a copy of the whole head. If the cause is overload, such copies make it worse (rule `bound-suspicion`).
-//! So the pause between replacements grows, and ends only after an equally long quiet time.
+//! Every write waits for the slowest backup of the head, so the master must replace a backup that hangs. But
+//! the replacement needs a copy of the whole head. If the cause is overload, such copies make the overload
+//! worse (rule `bound-suspicion`). So the master backs off: the pause between two replacements grows, up to
+//! 30 s. The backoff is reset when a pause has ended, and the same time has passed again without a
+//! replacement.
 
 use std::time::Duration;
 
@@ -18,8 +20,8 @@ use super::syncing::Syncing;
 const MAX_CHANGE_BACKOFF: Duration = Duration::from_secs(30);
 /// Slow backups that are replaced at once before the master backs off (rule `bound-suspicion`).
 const MAX_SUSPECTED: usize = 2;
-/// A gap between replication passes that means this process was idle or paused; a busy master drives replication every few
-/// milliseconds. Missing replies are then not the backups' fault.
+/// A gap of this length between two replication passes means that this process was idle or paused, because a
+/// busy master runs a pass every few milliseconds. Missing replies are then not the backups' fault.
 const LOCAL_PAUSE_THRESHOLD: Duration = Duration::from_millis(60);
 /// A head replaces a backup whose disk has been at its budget for this long, if others keep up.
 const AT_BUDGET_TIMEOUT: Duration = Duration::from_millis(500);
@@ -47,14 +49,15 @@ impl SlowBackups {
         !self.change_backoff.is_zero()
     }
 
-    /// The coordinator answered a request sent at `sent_at`; `None`: a request failed.
+    /// Records that the coordinators have answered a request that was sent at `sent_at`. `None` means that a
+    /// request has failed.
     pub(crate) fn coordinator_answered(&mut self, sent_at: Option<Micros>) {
         self.coordinator_contact = sent_at;
     }
 
-    /// Replaces slow backups if spares exist. Backs off, so that an overloaded machine does not add
-    /// copying to its load (rule `bound-suspicion`). Requires a recent answer from the coordinator: the change
-    /// must be recorded there, and a slow backup is better than none.
+    /// Replaces slow backups if spare ones exist, and the backoff allows it (rule `bound-suspicion`). The
+    /// coordinators must have answered recently: without their record the change could not end, and writes
+    /// would stop instead of being slow.
     pub(super) fn run(&mut self, now: Micros, map: &mut ReplicaMap) {
         if !self.may_change_backups(now, map) {
             return;
@@ -110,8 +113,8 @@ pub(super) fn detect_local_pause(now: Micros, map: &mut ReplicaMap, syncing: &Sy
     }
 }
 
-/// Finds a replaceable backup that has timed out or whose disk throttles a head, and the
-/// reason.
+/// Finds a backup that has timed out, or whose disk holds a head back, and that can be replaced. Also returns
+/// the reason, for the log message.
 fn find_slow(now: Micros, map: &ReplicaMap) -> Option<(ServerId, String)> {
     map.active.iter().find_map(|id| {
         let segment = map.segments.get(id)?;
@@ -135,8 +138,9 @@ fn find_slow(now: Micros, map: &ReplicaMap) -> Option<(ServerId, String)> {
     })
 }
 
-/// The one backup whose disk holds a head back, if a spare one with a good disk exists. Where
-/// several hold it back, the load is the cause, and another copy would add to it.
+/// The only backup of a head whose disk has long been at its budget, if a spare backup with a good disk
+/// exists. If several disks are at their budgets, the cause is the load, and another copy of the head would
+/// add to that load.
 fn sole_bottleneck(now: Micros, map: &ReplicaMap, head: &ReplicatedSegment) -> Option<ServerId> {
     if head.closed_everywhere || !map.backups.has_lagging_disks() {
         return None;

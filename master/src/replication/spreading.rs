@@ -1,17 +1,20 @@
 //! Relocates replicas that share a failure domain, or whose backup has dropped out of the copyset.
 //!
-//! A master takes the best backup that answers, so that writes never wait for a better one. Such
-//! choices are corrected here.
+//! Placement takes the best backup that is available at that moment, so that writes never wait for a better
+//! one. Say that rack 1 starts first, and gets all copies of the first segments. When rack 2 starts, this
+//! task relocates a replica of each of those segments there.
 //!
-//! Once a head has left a draining backup, the master closes it early, because an abandoned replica
-//! is freed only when its segment is closed.
+//! Once a head has left a draining backup, the master closes it early, because an abandoned replica is freed
+//! only when its segment is closed.
 //!
 //! # Invariants
-//! 1. The replica is abandoned like that of a slow backup. The replica stays until its replacement
-//!    is synced, so there are never fewer than k copies (rule `spread-copies-over-domains`).
-//! 2. One closed segment is relocated at a time, at the pace of healing and after it.
-//! 3. A head is relocated only to another domain or off a draining backup, because writes wait for
-//!    that.
+//! 1. A relocation only abandons the replica, and placement then chooses the better backup. The old replica
+//!    stays until its replacement is synced, so there are never fewer than k copies (rule
+//!    `spread-copies-over-domains`).
+//! 2. One closed segment is relocated at a time, as a paced copy, and only while no segment waits for
+//!    healing.
+//! 3. A head is relocated only to another domain or off a draining backup, because writes wait during the
+//!    change of its backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,8 +47,8 @@ pub(super) struct Spreading {
     unexamined: BTreeSet<SegmentId>,
     misplaced: BTreeMap<SegmentId, Misplaced>,
     next_check: Micros,
-    /// No head is relocated before this time. It is separate from the backoff for slow backups,
-    /// because the new backup may be slow.
+    /// No head is relocated before this time. This is separate from the backoff in `slow.rs`: the new backup
+    /// may turn out to be slow, and the master must then be free to replace it at once.
     head_cooldown_until: Micros,
 }
 
@@ -109,7 +112,8 @@ impl Spreading {
             return;
         }
         let is_busy = !map.lacking.is_idle() || map.is_healing() || map.is_recovering();
-        // Heads are the newest, and need not wait for the others.
+        // The newest segments go first. Those are the heads, which need not wait for the copies of closed
+        // segments.
         let newest = self.misplaced.keys().rev().take(MAX_COPY_CANDIDATES);
         let mut ready = newest.filter_map(|id| {
             Some((*id, self.next_relocation(now, map, syncing, slow, *id, is_busy)?))
@@ -130,7 +134,7 @@ impl Spreading {
         }
     }
 
-    /// The backup that a segment can leave now.
+    /// The backup whose replica of this segment should be relocated now, if any.
     fn next_relocation(
         &self,
         now: Micros,

@@ -1,10 +1,11 @@
-//! Keeps one replica of each segment on the master's standby.
+//! Keeps one replica of each segment on the master's standby, which needs them all for a fast takeover.
 //!
 //! # Invariants
-//! 1. The standby is preferred only among equally good backups. So it never costs a failure domain, and
-//!    no write waits for it.
-//! 2. Segments that it lacks are relocated as for a newcomer: one at a time, and never with fewer than
-//!    k copies. The oldest goes first, because a standby indexes in that order.
+//! 1. Placement prefers the standby only among equally good backups. So the standby never reduces the number
+//!    of failure domains that have a segment, and no write waits for an unavailable standby.
+//! 2. If the standby lacks a closed segment, the master relocates a replica to it, as in `newcomers.rs`: one
+//!    at a time, and never with fewer than k copies. The oldest segment goes first, because a standby indexes
+//!    in that order.
 
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ impl StandbySupply {
     }
 }
 
-/// The oldest segment that the standby lacks, and the backup that it leaves.
+/// The oldest segment that the standby lacks, and the backup that should give up its replica of that segment.
 fn next_for_standby(
     map: &ReplicaMap,
     syncing: &Syncing,

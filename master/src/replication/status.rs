@@ -1,4 +1,4 @@
-//! Answers the questions of the master that concern several tasks.
+//! Answers the master's questions about replication that involve several tasks, such as the end of the lease.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,11 @@ impl Replication {
         let of = |head: &ReplicatedSegment| {
             let granters = head.granters.iter();
             planted::hook!(LEASE_IGNORES_OLD_SET => return granters.filter(|backup| head.is_on(**backup)).map(|backup| self.leases.until(*backup)).min());
-            // A recovery needs only one of them, so the first grant to expire ends the lease.
+            // A recovery needs only one granter, so the first grant to expire ends the lease.
             granters.map(|backup| self.leases.until(*backup)).min()
         };
-        // A head is always active. So this is the only head, and no search is needed.
+        // A shortcut for the usual case. Every head is active, so with one active segment there is no other
+        // head.
         if let Some((_, head)) = self.map.segments.last_key_value()
             && !head.closed_everywhere
             && self.map.active.len() == 1
@@ -30,8 +31,8 @@ impl Replication {
         heads.filter_map(|(_, head)| of(head)).min().unwrap_or_default()
     }
 
-    /// Whether the first head is open on all its backups, and synced: tablets may be taken
-    /// (rule `head-before-tablets`).
+    /// Whether this master may receive tablets: its first head is open on all its backups, and synced (rule
+    /// `head-before-tablets`).
     pub(crate) fn ready(&self) -> bool {
         let is_open = |s: &ReplicatedSegment| {
             s.closed_everywhere || s.open_on_all(self.map.target.required())
@@ -42,9 +43,13 @@ impl Replication {
                 && self.syncing.position(&self.map) > LogPosition::ZERO)
     }
 
-    /// The segment and epoch below which no open replica of this log counts (rule `ignore-heads-below-floor`): the
-    /// oldest head that is not durably closed, or an older one in which a power failure may end the
-    /// log.
+    /// The *recovery floor*: the segment and epoch below which a recovery ignores the open replicas of this
+    /// log (rule `ignore-heads-below-floor`). Heartbeats carry it to the coordinators, which record it.
+    /// Without it, a backup that returns with a long abandoned replica could make a recovery end the log at
+    /// an old head.
+    ///
+    /// The floor is the oldest head that is not closed on all its backups. If the log is synced only into an
+    /// older head, the floor is that older head, because a power failure may end the log there.
     pub(crate) fn floor(&self) -> Option<(SegmentId, ReplicationEpoch)> {
         let (id, head) = self.map.heads().next()?;
         let synced = self.syncing.position(&self.map).segment();
@@ -56,9 +61,13 @@ impl Replication {
         }
     }
 
-    /// Whether the newest head should close before it is full. A head that once had fewer than k
-    /// backups counts as such at the coordinators until it closes. One that has more than k keeps
-    /// waiting for a backup that it meant to replace.
+    /// Whether the newest head should close before it is full. There are three reasons:
+    ///
+    /// - The head had fewer than k backups, and has k again. The coordinators count it as short until it
+    ///   closes.
+    /// - The head has more than k backups, so every write still waits for a backup that the master meant to
+    ///   replace.
+    /// - A draining backup has an abandoned replica of the head, which is freed only when the head is closed.
     pub(crate) fn wants_new_head(&self, head: SegmentId) -> bool {
         let has_surplus = |head: &ReplicatedSegment| head.open_on_all(self.map.config.replicas + 1);
         self.map.target.has_regained_backups(head)
@@ -90,7 +99,8 @@ impl Replication {
                 && !s.is_short(self.map.config.replicas)
                 && s.replicas.iter().all(closed)
         };
-        // A replica that leaves for a newcomer stays until it is replaced.
+        // A segment that is being relocated to a newcomer or the standby lacks no copy, because its old
+        // replica stays until the new one is complete.
         let has_its_copies = |id| self.map.relocation.is_some_and(|(copied, _)| copied == id);
         let known = |id| {
             self.map
@@ -100,7 +110,8 @@ impl Replication {
         };
         let active = self.map.active.iter().filter_map(known);
         let exposed = self.spreading.exposed().filter_map(known);
-        // After a crash most of the log may lack a replica, so only the exceptions are looked up.
+        // After a crash, most of the log may be in `lacking`. To avoid a lookup for each segment, take the
+        // queue's length, and subtract the few segments that do not count.
         let copied = self.map.relocation.as_ref().map(|(id, _)| id);
         let suspects =
             self.map.lacking.urgent().chain(copied.filter(|id| self.map.lacking.contains(**id)));

@@ -1,5 +1,11 @@
-//! Serves an active segment: sends its missing bytes and lease renewals, and acts on what its backups
-//! have acknowledged.
+//! The work of a replication pass for each active segment: a head, or a closed segment that is being copied.
+//!
+//! For each such segment, the master chooses backups if some are missing, and sends each replica the bytes
+//! that it lacks, or a lease renewal. Then it acts on the acknowledgements so far: it asks for the record of
+//! a new epoch, advances the durable position, and retires a segment that is closed on all its backups.
+//!
+//! A *step* is one message to one replica. `healing.rs` explains *paced* copies and *slices*, and `paths.rs`
+//! explains *near* and *distant* backups.
 
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
@@ -23,23 +29,24 @@ pub(super) struct StepRules<'a> {
     pub(super) id: SegmentId,
     pub(super) info: LogSegment,
     pub(super) may_close: bool,
-    /// The messages that a paced copy may send.
+    /// How many messages a paced copy may send to near backups in this pass.
     pub(super) pieces: usize,
-    /// For a paced survivor: whether its next slice is due.
+    /// For a new survivor that is sent in slices: whether its next slice is due. Otherwise `None`.
     pub(super) is_slice_due: Option<bool>,
-    /// Whether a near backup gets small pieces, because clients or a recovery wait behind each.
+    /// Whether a near backup gets one small piece at a time. A large piece would delay clients or a recovery.
     pub(super) is_sliced: bool,
     pub(super) renew_us: u64,
     pub(super) backups: &'a Backups,
     pub(super) paths: &'a BackupPaths,
     /// The backup and the bytes in flight of each copy of another closed segment.
     pub(super) other_copies: &'a [(ServerId, u32)],
-    /// Whether heads are held back, because disks are late.
+    /// Whether heads send no new bytes, because the backups' disks are late (invariant 4 of `syncing.rs`).
     pub(super) is_late: bool,
 }
 
 impl StepRules<'_> {
-    /// Each copy gets an equal share of the window, so that healing does not starve the cleaner.
+    /// The send limits for a copy of a closed segment. All copies to one backup get equal parts of its
+    /// window, so that healing does not starve the cleaner's survivors.
     fn copy_limits(&self, to: ServerId) -> SendLimits {
         let same = self.other_copies.iter().filter(|(backup, bytes)| *backup == to && *bytes > 0);
         let copies = same.clone().count() as u32 + 1;
@@ -55,7 +62,8 @@ impl StepRules<'_> {
 }
 
 impl Replication {
-    /// Serves each active segment. Returns whether the durable position has advanced.
+    /// Chooses backups, sends messages and acts on acknowledgements, for each active segment. Returns whether
+    /// the durable position has advanced.
     pub(super) fn replicate_active(
         &mut self,
         now: Micros,
@@ -63,8 +71,9 @@ impl Replication {
         send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
         let mut moved = false;
-        // Oldest first: closing the old head appends the active mark, which the new head then sends
-        // in the same replication pass. Segments leave the set meanwhile, hence the cursor.
+        // The oldest segment goes first. Closing the old head appends the active mark, and the new head can
+        // then send that mark in the same pass. The loop uses a cursor because it removes segments from the
+        // set.
         let mut cursor = None;
         while let Some(id) = self.map.next_active(cursor) {
             cursor = Some(id);
@@ -124,7 +133,8 @@ impl Replication {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
-        // A head whose backups have changed gets no further until the coordinators know them.
+        // After a change of a head's backups, nothing more becomes durable until the coordinators record the
+        // change.
         record_backups(now, &mut self.map, &self.leases, id, send);
         let replicas = self.map.target.required();
         let Some(segment) = self.map.segments.get_mut(&id) else {
@@ -148,7 +158,8 @@ impl Replication {
             abandon_surplus(&mut self.map, id);
             self.map.active.remove(&id);
             let segment = self.map.segments.get_mut(&id).expect("looked up above");
-            // It has closed while servers were missing. It is healed when one returns.
+            // A segment that closes while servers are missing has fewer than k replicas. It is parked, and
+            // healed when a server returns.
             let is_short = segment.replicas.len() < self.map.config.replicas;
             planted::hook!(SHORT_SEGMENT_IS_WHOLE => let is_short = false);
             if is_short {
@@ -164,7 +175,8 @@ impl Replication {
             self.syncing.closed_on_backups(&mut self.map, id, log);
             self.spreading.examine_later(&self.map, id);
         } else if segment.closed_everywhere && !segment.copying() {
-            // No backup is available now: give other segments their turn.
+            // The segment still lacks a replica, but no backup can take one now. It goes back into the queue,
+            // so that other segments get their turn.
             self.map.active.remove(&id);
             let urgent = segment.is_urgent();
             self.map.lacking.put(id, urgent);
@@ -201,6 +213,8 @@ fn concurrent_copies(map: &ReplicaMap, id: SegmentId) -> Vec<(ServerId, u32)> {
 }
 
 impl ReplicatedSegment {
+    /// Sends each replica the messages that it lacks, as far as `rules` allow. An idle replica of a head gets
+    /// a lease renewal when one is due.
     pub(super) fn send_steps(
         &mut self,
         now: Micros,
@@ -217,14 +231,14 @@ impl ReplicatedSegment {
             close: rules.may_close,
             lease: !self.closed_everywhere,
         };
-        // All complete steps are to the same length and epoch: one certificate serves them.
+        // All messages that complete a replica have the same length and epoch, so they share a certificate.
         let mut complete = info.sealed.filter(|_| wanted.close);
-        // Healing must not use the frames that backups reserve for cleaning.
+        // Only survivors and heads may use the frames that backups reserve for cleaning. Healing may not.
         let cleans = self.is_new_survivor || (!self.closed_everywhere && log.opens_for_cleaner());
         for replica in &mut self.replicas {
             let to = replica.backup;
             let is_over_budget = rules.backups.disk(to) == DiskState::AtBudget;
-            // Slow disks hold back no change of backups, because readers may wait for its end.
+            // Slow disks do not delay a change of backups, because reads may be waiting for that change.
             let is_held =
                 (is_over_budget || (rules.is_late && wanted.lease)) && self.change.is_none();
             let limits =
@@ -234,7 +248,7 @@ impl ReplicatedSegment {
             }
             while let Some(step) = replica.next_step(&wanted, &limits) {
                 let is_paced = paced && !replica.is_reattached && !rules.paths.is_distant(to);
-                // Slow disks do not hold the opening message: with too few open replicas, writes would fail.
+                // The first message ignores slow disks, because writes fail if too few replicas are open.
                 if (is_held && replica.sent.opened) || (is_paced && pieces == 0) {
                     break;
                 }
@@ -248,7 +262,8 @@ impl ReplicatedSegment {
                 if wanted.lease {
                     leases.requested(now, to);
                     let whole = step.flags & flags::COMPLETE != 0;
-                    // From the send on, because the answer may get lost while the replica exists.
+                    // The backup is a lease granter from now on: it may store the replica even if its ack is
+                    // lost.
                     if whole && !self.granters.contains(&to) {
                         self.granters.push(to);
                     }

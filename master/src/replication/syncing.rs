@@ -1,7 +1,8 @@
-//! Tracks how much of the log is on the backups' disks, and the work that waits for it.
+//! Tracks how much of the log is on the backups' disks, and delays the work that depends on that.
 //!
-//! A durable write is only in memory. A power failure takes the log back to what the disks have, so
-//! that older log must stay complete. Say that the cleaner has copied segment 3 into survivor 8:
+//! A durable write may be only in the backups' memory. After a power failure, a recovery finds the older log
+//! that the disks have, so that older log must stay complete. Say that the cleaner has copied the live
+//! entries of segment 3 into survivor 8:
 //!
 //! ```text
 //!  event                                      a power failure would need
@@ -11,28 +12,38 @@
 //!  that digest is on the disks                8; the replicas of 3 are freed
 //! ```
 //!
-//! # Invariants
-//! 1. The log is *synced* up to a position when all heads before it are closed on disks, and its
-//!    own head is on disks that far. A power failure leaves the log complete up to there.
-//! 2. A segment is on disks when each of its backups has synced it. A backup whose disk is slow or
-//!    has failed is not waited for, unless no other backup has synced the segment. A head that has
-//!    lost a backup waits for the replacement, as long as a write would (rule `power-loses-only-tail`).
-//! 3. No synced replica is freed before its successor is synced (rule `sync-before-freeing`). A digest names a survivor
-//!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
-//!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
-//!    once it is synced, because the digests until then name it.
-//! 4. A backup whose disk is at its budget is sent no more bytes. While a head is late on all its
-//!    backups, no head is sent further or becomes more durable (rule `bound-unsynced-data`). A backup that replaces
-//!    another is late until it has synced what no disk had then. Lease renewals go on.
+//! Backups sync on their own schedule. When something waits for a sync, the master sends a *sync query*,
+//! which asks the backup to sync and to report its progress. Each acknowledgement also carries the
+//! [`DiskState`] of its backup, which defines *late*, *at its budget*, *slow* and *failed*.
 //!
-//! A backup without a disk never says that a replica is unsynced. With such backups alone, all that
-//! is durable is synced, and nothing here waits.
+//! The *recovery floor* also depends on the disks. It is a segment and an epoch that the coordinators record
+//! for each master, and a recovery ignores the open replicas below it. The floor may rise to a new head only
+//! when the first bytes of that head are synced (`Replication::floor`).
+//!
+//! # Invariants
+//! 1. The log is *synced* up to a position when all earlier heads are closed on disks, and the position's own
+//!    head is on disks up to that position. A power failure leaves the log complete up to there.
+//! 2. A segment is *on disks* when each of its backups has synced it. The master does not wait for a slow
+//!    disk if a better one has the segment, and never for a failed disk. If a head has lost a backup, the
+//!    master waits for the replacement, for at most `--backup-wait` (rule `power-loses-only-tail`).
+//! 3. No synced replica is freed before the data that replaces it is synced (rule `sync-before-freeing`). So
+//!    a digest names a survivor only when the survivor is on disks. The replicas of a cleaned segment are
+//!    freed only when the digest without that segment is synced. An abandoned replica is freed only when its
+//!    replacement is synced. A head leaves the log only once it is synced, because the digests until then
+//!    name it.
+//! 4. Unsynced data is bounded (rule `bound-unsynced-data`). A backup whose disk is at its budget gets no
+//!    more bytes. While all backups of one head are late, the heads are *held back*: they send no new bytes,
+//!    and nothing more becomes durable. Lease renewals continue. A replacement backup counts as late until it
+//!    has synced the bytes that were on no disk when it was chosen.
+//!
+//! A backup without a disk never reports a replica as unsynced. If all backups are of that kind, every
+//! durable byte counts as synced, and nothing here waits.
 //!
 //! # Limits
-//! - After a head loses a backup, commits wait until the replacement has synced it. If there is no
+//! - After a head loses a backup, commits wait until the replacement has synced the head. If there is no
 //!   replacement, they wait for `--backup-wait`.
-//! - A master learns of a failed disk only when it writes to that backup. With `--sync-every 0` and
-//!   no spare backup, it then serves only reads until the leader takes that backup out.
+//! - A master learns of a failed disk only when it writes to that backup. With `--sync-every 0` and no spare
+//!   backup, the master then serves only reads until the leader takes that backup out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -53,7 +64,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// The synced position, and the segments that wait for a sync.
 #[derive(Debug, Default)]
 pub(crate) struct Syncing {
-    /// Closed segments of which a replica is not known to be on its disk.
+    /// The closed segments that are not yet known to be on disks (invariant 2).
     closed: BTreeSet<SegmentId>,
     /// Segments that have left the log, each with the position that must be synced before its
     /// replicas are freed.
@@ -102,14 +113,16 @@ impl Syncing {
         self.leaving.iter().map(|(_, id)| *id)
     }
 
-    /// Takes note of a positive acknowledgement, which `replica` has recorded already.
+    /// Learns from a positive acknowledgement whether the backup has a disk. `replica` has applied the
+    /// acknowledgement already.
     #[inline]
     pub(super) fn handle_ack(&mut self, replica: &mut Replica, ack: &ReplicateAck) {
         if ack.flags & flags::UNSYNCED != 0 {
             replica.has_disk = true;
             self.has_disks = true;
         }
-        // The floor waits for the first bytes of each head, even if no reply does.
+        // Poll for the first sync of each head even if no reply waits for it, because the recovery floor
+        // cannot rise before that sync.
         if replica.synced.length == 0 && replica.is_unsynced() {
             self.wake();
         }
@@ -126,7 +139,7 @@ impl Syncing {
         self.next_check = Micros(0);
     }
 
-    /// Whether the replicas that a segment has left behind must stay (invariant 3).
+    /// Whether the abandoned replicas of a segment must not be freed yet (invariant 3).
     pub(super) fn keeps(&self, id: SegmentId) -> bool {
         let is_replaced = !self.closed.contains(&id);
         planted::hook!(ORPHANS_UNSYNCED => let is_replaced = true);
@@ -144,7 +157,8 @@ impl Syncing {
         self.leaving().min()
     }
 
-    /// Whether the replica of the last relocation is synced. Call it while nothing is being copied.
+    /// Whether the last relocation has ended, which it has once its new replica is synced. The relocation is
+    /// then forgotten. Call this only while nothing is being copied.
     pub(super) fn has_relocation_ended(&self, map: &mut ReplicaMap) -> bool {
         map.relocation.take_if(|(id, _)| !self.closed.contains(id));
         map.relocation.is_none()
@@ -168,19 +182,21 @@ impl Syncing {
         closed.filter(|(_, segment)| !segment.is_new_survivor && !segment.was_synced)
     }
 
-    /// Whether a head is not on disks because it waits for another backup (invariant 2).
+    /// Whether a head has lost a backup, and does not count as on disks until a replacement has it (invariant
+    /// 2).
     fn awaits_replacement(&self, map: &ReplicaMap, head: &ReplicatedSegment) -> bool {
         planted::hook!(SYNCED_WITHOUT_REPLACEMENT => return false);
         self.has_disks && !self.is_degraded && head.is_short_of_disks(map.target.required())
     }
 
-    /// Times out the wait for a replacement. Otherwise, full backups would never get frames back.
+    /// Ends the wait for a replacement after `--backup-wait`. Freeing replicas needs the synced position to
+    /// advance. So if all spare backups are full, an endless wait would keep them full for ever.
     fn limit_wait_for_replacement(&mut self, now: Micros, map: &ReplicaMap) {
         let oldest = self.first_unsynced(map);
         let is_short =
             oldest.is_some_and(|(_, head)| head.is_short_of_disks(map.target.required()));
         let limit = Duration::from_micros(map.config.backup_wait_us);
-        // The clock runs from the first replication pass that finds the oldest unsynced head short.
+        // The timeout runs from the first pass that finds the oldest unsynced head with too few backups.
         self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
         self.is_degraded = self.short_since.is_some_and(|since| now.since(since) >= limit);
     }
@@ -192,7 +208,7 @@ impl Syncing {
         else {
             return self.position;
         };
-        // Until a head has its digest on disks, the log would end with the one before it.
+        // While the disks have nothing of this head, a power failure would end the log at the previous head.
         match head.length_on_disks(&map.backups) {
             0 => self.position,
             length => LogPosition::new(id, length).max(self.position),
@@ -244,7 +260,7 @@ impl Syncing {
         self.settle(map, id, log);
     }
 
-    /// Ends the wait for a closed segment if it is on disks.
+    /// If a closed segment is on disks, tells the log, and stops waiting for that segment.
     fn settle(&mut self, map: &mut ReplicaMap, id: SegmentId, log: &mut impl ReplicatedLog) {
         // Heads are synced in order, so that the position never skips one.
         let is_next = self.unsynced_heads(map).next().is_none_or(|head| head.0 >= id);
@@ -277,7 +293,8 @@ impl Syncing {
         map.abandoned.wake();
     }
 
-    /// Keeps a cleaned segment's replicas until the durable digest without it is synced.
+    /// Keeps the replicas of a cleaned segment until the digest that omits it is synced. That digest is
+    /// durable already.
     pub(super) fn keep_until_synced(&mut self, map: &ReplicaMap, id: SegmentId) {
         let digest = map.heads().next();
         let digest = digest.map(|(head, segment)| LogPosition::new(head, segment.durable.max(1)));
@@ -334,7 +351,8 @@ impl Syncing {
         self.waits = waits || map.backups.has_lagging_disks();
     }
 
-    /// Queries the backups of a segment whose sync is awaited. Returns whether there are any.
+    /// Sends sync queries to the backups of a segment whose sync is awaited. Returns whether any backup is
+    /// awaited.
     fn poll_segment(
         &self,
         now: Micros,
@@ -347,7 +365,8 @@ impl Syncing {
             return false;
         };
         let mut waits = false;
-        // The floor rises when a head's first bytes are synced.
+        // The first bytes of a head are always awaited, because the recovery floor rises when they are
+        // synced.
         let wanted = self.wanted.max(LogPosition::new(id, 1));
         for replica in segment.replicas.iter_mut().filter(|replica| replica.acked.opened) {
             let state = map.backups.disk(replica.backup);
@@ -356,7 +375,8 @@ impl Syncing {
             } else {
                 LogPosition::new(id, replica.synced.length) < wanted
             };
-            // Only a reply can show that a throttled backup accepts data again.
+            // A backup that is held back gets no data, so only the answer to a query can show that its disk
+            // has caught up.
             let is_behind = state > DiskState::Good || replica.is_overdue();
             let is_held = state == DiskState::AtBudget || (self.is_late && is_behind);
             if !(is_held || (is_awaited && replica.is_unsynced())) || state == DiskState::Failed {
@@ -384,8 +404,8 @@ impl ReplicatedSegment {
             && self.held().filter(|replica| replica.acked.opened).count() < k
     }
 
-    /// The least `progress` among the replicas that are waited for (invariant 2). `None` if no
-    /// backup has the segment.
+    /// How far the segment is on disks (invariant 2), or `None` if no backup has it. `progress` measures one
+    /// replica. Its second argument is true to measure the backup's disk, and false to measure its memory.
     fn on_disks<T: Ord>(
         &self,
         backups: &Backups,
@@ -396,7 +416,7 @@ impl ReplicatedSegment {
         // All healthy disks must have the bytes. If there is none, the best slow one decides.
         let healthy = below(DiskState::Slow).map(synced).min();
         let slow = || below(DiskState::Failed).map(synced).max();
-        // Where all disks have failed, waiting would only stop the master.
+        // If all disks have failed, the backups' memory counts, because waiting would only stop the master.
         let failed = || self.held().map(|replica| progress(replica, false)).min();
         healthy.or_else(slow).or_else(failed)
     }

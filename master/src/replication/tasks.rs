@@ -1,11 +1,13 @@
 //! The tasks of replication, their order, and the fast path that skips them.
 //!
-//! A write needs two replication passes: one sends its bytes, and one finds them acknowledged. Nearly always there
-//! is one head on k backups, and nothing to repair or free. The fast path serves only that head.
+//! A write needs two replication passes: the first sends its bytes, and the second finds them acknowledged.
+//! So a pass must be cheap. Nearly always the log is in its *steady state*: it has one head on k backups, and
+//! nothing to repair or free. The fast path then handles only that head. Otherwise a pass runs all tasks in
+//! order.
 //!
 //! # Invariants
-//! 1. The fast path runs only while no task is due. Both paths derive from one list, so a task
-//!    does not compile until it says when it is due.
+//! 1. The fast path runs only while no task is due. Both paths are generated from one list of tasks, so a new
+//!    task does not compile until `Replication::is_due` says when it is due.
 
 use ramkeep_wire::{Micros, SegmentId};
 
@@ -36,33 +38,36 @@ macro_rules! tasks {
 }
 
 tasks! {
-    // A backup frees all that its list lacks, so the list precedes any replica on a connection.
+    // A backup frees each replica that the list omits, so the list must precede all replicas on a connection.
     SendSegmentLists,
     AddHeads,
-    // If this process has stalled, answers may lie unread, and their backups must not count as slow.
+    // Before `ReplaceSlow`: if this process has stalled, acknowledgements may be waiting unread, and their
+    // backups must not count as slow.
     DetectLocalPause,
     ReplaceSlow,
     // A backup must drop a damaged replica before it can be chosen for the replacement.
     FreeDamaged,
-    // Before healing, which would copy what a restarted backup still has.
+    // Before `Heal`, which would copy segments that a restarted backup still has.
     Reattach,
     // These three only abandon a replica. `Heal` or `Replicate` then chooses the new backup.
     Spread,
     ServeStandby,
     ServeNewcomers,
     Heal,
-    // These two may hold the heads back, so they run before anything becomes durable.
+    // These two may forbid a head to advance, so they run before `Replicate` makes anything durable.
     ApplyDiskReports,
     RecordShortHeads,
     Replicate,
-    // After the lease renewals, which go only to a replica with nothing in flight.
+    // After `Replicate`: a lease renewal goes only to a replica with nothing in flight, so an earlier sync
+    // query would suppress the renewal.
     PollDisks,
     TimeShortage,
     FreeAbandoned,
 }
 
 impl Replication {
-    /// Sends the due messages. Returns whether the durable position has advanced.
+    /// Runs one replication pass, which hands the due messages to `send`. Returns whether the durable
+    /// position has advanced.
     pub(crate) fn reconcile(
         &mut self,
         now: Micros,
@@ -89,8 +94,9 @@ impl Replication {
         moved
     }
 
-    /// Whether a task has work that must not wait for a later replication pass. The fast path itself checks
-    /// that the head is known, has its backups, and waits for none too long.
+    /// Whether a task has work that must not wait for a later pass. Three conditions are not listed here,
+    /// because the fast path checks them itself: the head is in the map, it has enough backups, and none of
+    /// those backups has timed out.
     #[inline(always)]
     fn is_due(&self, task: Task, now: Micros) -> bool {
         match task {
@@ -98,7 +104,8 @@ impl Replication {
             // A single active segment is the head, which the fast path examines itself.
             Task::AddHeads | Task::RecordShortHeads | Task::Replicate => self.map.active.len() > 1,
             Task::DetectLocalPause => was_paused(now, &self.map),
-            // The fast path notices a silent backup, and `PollDisks` recurs while a disk lags.
+            // Only the backoff matters here. The fast path notices a silent backup itself, and a lagging disk
+            // makes `PollDisks` due, which runs all tasks.
             Task::ReplaceSlow => self.slow.is_due(),
             Task::FreeDamaged => self.damaged.is_due(),
             Task::Reattach => self.reattaching.is_offering(),
@@ -151,15 +158,15 @@ impl Replication {
         false
     }
 
-    /// Sends the head's new bytes, and returns whether the durable position has advanced. Outside
-    /// the steady state it does nothing and returns `None`.
+    /// The fast path. Sends the head's new bytes, and returns whether the durable position has advanced.
+    /// Outside the steady state it does nothing and returns `None`.
     fn reconcile_steady(
         &mut self,
         now: Micros,
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) -> Option<bool> {
-        // During a roll over, the old head must be closed.
+        // Two open heads mean a roll over, and only the full path closes the old head.
         let [None, Some(id)] = log.open_heads() else {
             return None;
         };
@@ -226,6 +233,7 @@ impl Replication {
     }
 }
 
+/// The replication pass for k = 0, in which all appended bytes are durable at once.
 fn reconcile_without_backups(log: &mut impl ReplicatedLog) -> bool {
     let mut moved = false;
     drop(log.take_gone());

@@ -160,7 +160,7 @@ fn healing_waits_for_all_servers_of_a_machine_that_returns() {
 fn a_backup_that_answers_no_copy_holds_up_copies_to_it_only() {
     let mut world = World::new(2, 5);
     fill(&mut world, 3 * MAX_COPIES);
-    // Nobody is replaced for being slow: the coordinator is not there.
+    // The master replaces no slow backup, because no coordinator answers.
     world.replication.slow.coordinator_answered(None);
     kill_one_without_heads(&mut world);
     let mute = waiting(&world)[0];

@@ -15,7 +15,8 @@ fn exchange(world: &mut World, with: &[ServerId]) {
     }
 }
 
-/// Time passes in small steps, for all but the `stopped`; changes are recorded if `recorded`.
+/// Advances the time in small steps, in which the `stopped` backups do not answer. The coordinator records
+/// changes of backups if `recorded` is set.
 fn run(world: &mut World, us: u64, stopped: &[ServerId], recorded: bool) {
     for _ in 0..us / 100 {
         pass(world, 100);
@@ -72,7 +73,7 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
     assert_eq!(lease_left(&world) == 0, !fresh.is_empty());
     exchange(&mut world, &new);
     assert!(lease_left(&world) > 0, "the new ones have granted");
-    // Only the old ones fall silent: the old head is not closed.
+    // Only the old head's backups fall silent, so the old head does not close.
     let old_only: Vec<ServerId> = old.iter().copied().filter(|id| !new.contains(id)).collect();
     let until = world.replication.lease_until();
     pass(&mut world, 400);
@@ -160,7 +161,7 @@ fn reads_go_on_without_a_full_backup_that_grants_nothing_once_a_slow_record_has_
 
 #[test]
 fn a_full_backup_that_still_grants_leases_keeps_its_replica_valid() {
-    // It acknowledges the pieces that it has already.
+    // The full backup acknowledges the pieces that it has already.
     let mut world = with_full_file_system(4 << 20);
     run(&mut world, 5 * u64::from(LEASE) + 1_000, &[], true);
     assert!(!world.recorded.contains_key(&FIRST));

@@ -133,7 +133,7 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     gone(&mut world, SegmentId(1));
     assert!(world.replication.map.backups_of(SegmentId(1)).is_empty());
     assert!(world.backups[&on[0]].held.contains_key(&SegmentId(1)));
-    // The free is lost with its connection.
+    // The request to free the replica is lost with its connection.
     world.break_link(on[0]);
     world.settle();
     assert!(world.backups[&on[0]].held.contains_key(&SegmentId(1)));
@@ -149,8 +149,8 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
     assert_eq!(world.leaked(), []);
 }
 
-/// A survivor that is on its way to its backups. Below all others, since the fake log's head is its
-/// last segment.
+/// Adds a survivor that is being copied to its backups. Its id is below all others, because the fake log
+/// takes its last segment for the head.
 fn sealed_survivor(world: &mut World) -> SegmentId {
     fill(world, 2);
     let survivor = SegmentId(0);

@@ -6,7 +6,8 @@ use super::*;
 
 const FIRST: SegmentId = SegmentId(1);
 
-/// Time passes for all but the `stopped`. Each record fails, whether it `is_decided` or not.
+/// Advances the time, while the `stopped` backups do not answer. Each request to record an epoch fails for
+/// the master. If `is_decided`, the coordinator has recorded the epoch, and only its answer is lost.
 fn outage(world: &mut World, stopped: &[ServerId], is_decided: bool) {
     for _ in 0..300 {
         world.now = Micros(world.now.0 + 100);

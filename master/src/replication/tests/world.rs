@@ -35,7 +35,7 @@ pub(super) struct FakeLog {
     pub(super) survivors: Vec<SegmentId>,
     /// Survivors that replication reported as closed on all their backups.
     pub(super) safe: Vec<SegmentId>,
-    /// Frames are few, and what is dead is cleaned.
+    /// Whether frames are few, so that new heads may use the frames reserved for cleaning.
     pub(super) cleans: bool,
 }
 
@@ -123,7 +123,7 @@ pub(super) struct Held {
     pub(super) length: u32,
     pub(super) certified: u32,
     pub(super) epoch: ReplicationEpoch,
-    /// Of the certificate on record: what recovery would see.
+    /// The epoch of the stored certificate, which a recovery would see.
     pub(super) shown: ReplicationEpoch,
     pub(super) closed: bool,
     pub(super) bad: bool,
@@ -145,11 +145,11 @@ pub(super) struct FakeBackup {
     pub(super) inherited: BTreeSet<SegmentId>,
     /// Whether its file system is full, so that no replica can grow.
     pub(super) is_full: bool,
-    /// Before this time it would not answer recovery.
+    /// The end of the backup's last grant. Before this time it would not help a recovery.
     pub(super) silent_until: Micros,
 }
 
-/// What the backups grant, microseconds.
+/// The length of a grant, in microseconds.
 pub(super) const LEASE: u32 = 3_200;
 
 /// Frames of each backup: enough for all segments of a run, if none leaks permanently.
@@ -336,7 +336,7 @@ impl World {
         self.replication.link_up(new);
     }
 
-    /// A closed replica is damaged, and found to be so.
+    /// Damages a closed replica, and reports the damage to replication.
     pub(super) fn damage(&mut self, n: u64) {
         let closed =
             |name: &(ServerId, SegmentId)| self.replication.map.is_closed_on(name.1, name.0);
@@ -434,7 +434,7 @@ impl World {
         self.replication.map.check_invariants(&self.log);
     }
 
-    /// What backups hold of closed segments and replication doesn't know of.
+    /// The replicas of closed segments that backups hold, but that replication does not know of.
     pub(super) fn leaked(&self) -> Vec<(ServerId, SegmentId)> {
         let known = |server: ServerId, id: SegmentId| {
             self.replication.map.backups_of(id).contains(&server)
