@@ -1,4 +1,7 @@
 //! An adaptive timeout, which distinguishes a silent peer from one behind a congested link.
+//!
+//! The timeout is four times the latency of the last response, within fixed bounds. So after a response that
+//! took 400 ms, the peer may be silent for 1.6 s.
 
 use std::collections::VecDeque;
 use std::time::Duration;

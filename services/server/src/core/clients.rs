@@ -1,4 +1,4 @@
-//! The open connections of clients and their slow batches, for `ramkeep clients` and `slow`.
+//! The open connections of clients and their slow batches, for `ramkeep clients` and `ramkeep slow`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

@@ -1,13 +1,14 @@
 //! The time by which a master sets deadlines and expires objects (rule `ignore-wrong-clock`).
 //!
-//! A wall clock that jumps two hours ahead would expire objects within milliseconds, long before the
-//! leader could notice. So each reading is compared with the cluster's time, which runs on the monotonic
-//! clock between two checkups:
+//! A wall clock that jumps two hours ahead would expire objects within milliseconds, long before the leader
+//! could notice. So the master compares each reading of its wall clock with the *cluster's time*. That time
+//! is the monotonic clock plus an offset, the *origin*, which the leader sets in its checkups. If the two
+//! differ by more than a second, the master uses the cluster's time:
 //!
 //! ```text
-//!  monotonic + origin   wall clock   the master uses
-//!  12:00:00.0           12:00:00.2   12:00:00.2   close enough, and NTP is finer than a checkup
-//!  12:00:00.0           14:00:00.0   12:00:00.0
+//!  cluster's time   wall clock   the master uses
+//!  12:00:00.0       12:00:00.2   12:00:00.2        the wall clock, which NTP keeps more exact
+//!  12:00:00.0       14:00:00.0   12:00:00.0        the cluster's time
 //! ```
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -1,19 +1,24 @@
-//! The data requests of one connection: runs them in batches, and holds replies that must wait.
+//! The data requests of one connection: runs them in batches, and holds the replies that must wait.
+//!
+//! Three layers serve a connection. This file has the middle one:
 //!
 //! ```text
-//!  DataPort         shell    reads the clocks, and paces scans; the simulator takes its place
-//!  DataConnection   server   starts replication, checks the lease, and arranges wakes
-//!  DataSession      master   keeps the replies that wait, and lends itself to each `OperationBatch`
+//!  type             crate or part   job
+//!  DataPort         shell           reads the clocks, and paces scans; the simulator replaces it
+//!  DataConnection   server's core   starts replication, checks the lease, and arranges wakes
+//!  DataSession      master          runs each `OperationBatch`, and keeps the replies that wait
 //! ```
 //!
 //! # Invariants
-//! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
-//!    the batch ends, or [`DataPlane::unsent`] is raised.
+//! 1. A batch holds the writer's lock only while it changes objects. Before the batch ends, it sends its
+//!    changes to the backups, or raises [`DataPlane::unsent`] so that they are sent together with later
+//!    writes.
 //! 2. The lease is checked against a clock that is read after all lookups (rule `reads-need-lease`).
-//! 3. A connection that holds replies is registered to be woken, or wakes itself. Whoever pauses its
-//!    scans wakes it afterwards. Its caller releases it again by [`DataSession::deferred_until`].
-//! 4. A turn ends when its batch has spent its budget of work. An unfinished envelope is offered again,
-//!    and its items that have run are skipped.
+//! 3. A connection that holds replies is never forgotten: it is registered to be woken, or it wakes itself.
+//!    The caller has two duties. After it has paused the connection's scans, it wakes the connection. And it
+//!    calls `release` again no later than [`DataSession::deferred_until`].
+//! 4. A connection's turn on its worker ends when its batch has spent its budget of work. The caller offers
+//!    an unfinished envelope again in the next turn, and the batch skips the operations that have run.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Fetches replicas from backups, for recovery and scrubbing. Fetches use their own connections, so
-//! that replication does not wait behind them.
+//! Fetches replicas from backups, for recovery and scrubbing. Fetches use their own connections, so that
+//! replication does not wait behind them.
 //!
 //! # Invariants
-//! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the
-//!    request was lost.
+//! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the request was
+//!    lost.
 //! 2. If a peer is silent for too long, its connection is closed and all requests on it are lost.
-//! 3. This server's own backup is called directly, a few requests at a time, so that other work
+//! 3. Requests to this server's own backup are direct calls. Only a few run in each tick, so that other work
 //!    does not wait long.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -1,16 +1,22 @@
-//! Asks backups whether their replicas will outlast their processes.
+//! An *inquiry* asks backups whether their replicas would still be on disk after their processes end.
+//!
+//! A backup can keep acknowledging writes after its directory was deleted, because its frames stay mapped. So
+//! a server that stops cannot rely on acknowledgements (`stopping.rs`). It asks each backup to check its
+//! directory, and to complete a new sync. The backup numbers its syncs, and the server asks again until that
+//! sync is done:
 //!
 //! ```text
-//!  server that stops                       backup
-//!  "your directory?"               ──>     finds its frames in their place, and begins a sync
-//!                                  <──     Syncing(7)
-//!  "your directory? Syncing(7)"    ──>     batch 7 is on the disk
-//!                                  <──     Sound
+//!  server that stops                         backup
+//!  "check your directory"            ──>     finds its frames in the directory, and begins sync 7
+//!                                    <──     Syncing(7)
+//!  "check again; I wait for sync 7"  ──>     sync 7 is done
+//!                                    <──     Sound
 //! ```
 //!
 //! # Invariants
-//! 1. Only answers to this inquiry count, so nothing that a backup said earlier is believed.
-//! 2. An inquiry ends within [`MAX_SYNC_WAIT`]. A backup that has not said `Sound` by then does not count.
+//! 1. Only answers to this inquiry count, because a directory may have been lost since an earlier answer.
+//! 2. An inquiry ends within [`MAX_SYNC_WAIT`]. A backup that has not answered `Sound` by then does not count
+//!    as a copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

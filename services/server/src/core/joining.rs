@@ -1,7 +1,9 @@
 //! Enlistment: the server asks for an id until the coordinators give one or refuse.
 //!
-//! A server that has assumed settings of its cluster asks for the status first. If it learned of other settings only
-//! from its enlistment, its next start would leave a crashed server behind.
+//! A server may have sized its memory and frames for a segment size and a number of replicas that it only
+//! assumes ([`AssumedSettings`]). Such a server first asks for the cluster's status, and enlists only if the
+//! settings match. If it enlisted first, and then had to start again with other settings, it would leave its
+//! first id behind as a crashed server.
 
 use std::sync::Arc;
 use std::time::Duration;

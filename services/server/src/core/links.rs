@@ -1,15 +1,15 @@
-//! The connections over which a master replicates, and how the master learns of their changes.
+//! The connections over which a master replicates, and how the master learns that one has opened or closed.
 //!
-//! All workers share them: any worker sends messages, and worker 0 handles the acknowledgements.
+//! All workers share these connections: any worker sends messages, and worker 0 handles the acknowledgements.
 //! [`super::ServerCore`] decides, under its lock, when to connect.
 //!
 //! # Invariants
-//! 1. There is at most one connection to each backup, and only its acknowledgements reach the
-//!    master. It is removed, and the master is told, before another is added.
-//! 2. Adding or removing a connection and telling the master are one atomic step. So the master
-//!    never mistakes the end of one connection for the end of the next.
-//! 3. A removed connection is closed before the next is added. The backup refuses late messages
-//!    from the earlier one.
+//! 1. There is at most one connection to each backup, and only its acknowledgements reach the master. The old
+//!    connection is removed, and the master is told, before a new one is added.
+//! 2. Adding or removing a connection and telling the master are one atomic step. So the master never
+//!    mistakes the end of one connection for the end of the next.
+//! 3. A removed connection is closed before the next is added. The backup refuses messages that arrive late
+//!    on the old connection.
 //! 4. Lock order: `changes`, then the master's lock.
 
 use std::ops::Deref;

@@ -1,15 +1,20 @@
-//! The server's mirror of the coordinators' journal, and its file (`docs/design/rescue.md`).
+//! The server's *mirror*, a copy of the coordinators' journal, and its file. If most coordinators are lost, a
+//! rescue rebuilds their state from the mirrors (`docs/design/rescue.md`).
+//!
+//! The file has these fields, each after its offset:
 //!
 //! ```text
-//!  0 "RKMIRROR"   8 era:u32   12 slot:u64   20 crc32c:u32   24 the leader's bytes
+//!  0 "RKMIRROR"   8 era:u32   12 slot:u64   20 crc32c:u32   24 the journal, as the leader has sent it
 //! ```
-//! The header names the last published decision. The leader's bytes need no checksum, because the
-//! reader verifies each record, and stops at a torn one.
+//!
+//! `era` and `slot` name the last *published* decision: the last one on which this server may have acted. The
+//! checksum covers only the header. The journal needs none, because its reader verifies each record, and
+//! stops at a torn record.
 //!
 //! # Invariants
-//! 1. A mirror is replaced only by a complete one, so a rescue in between finds the earlier.
-//! 2. A mirror is never replaced by that of a group that has lost a published decision
-//!    (rule `lost-decision-bars-server`).
+//! 1. A mirror is replaced only by a complete mirror. So a rescue during the transfer finds the old mirror.
+//! 2. A mirror is never replaced by the mirror of a rescued group that lacks a published decision (rule
+//!    `lost-decision-bars-server`).
 
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::checksum::crc32c;

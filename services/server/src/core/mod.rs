@@ -1,17 +1,20 @@
-//! The server role: it joins the cluster, sends heartbeats, executes orders, maintains connections
-//! to other servers, and ends when it is declared crashed.
+//! The server role: it joins the cluster, sends heartbeats, executes orders, maintains connections to other
+//! servers, and ends when it is declared crashed.
 //!
-//! Pure: the inputs are envelopes, connection events and the time, and the outputs are
+//! The core does no IO. Its inputs are envelopes, connection events and the time, and the outputs are
 //! [`ServerOutput`]s. After any input the caller drains [`ServerCore::poll_output`], then checks
 //! [`ServerCore::next_timeout`]. Data requests and replication bypass the core: workers share the
 //! [`DataPlane`], and the backup answers by itself ([`ramkeep_backup::Backup::answer`]).
 //!
 //! # Invariants
-//! 1. A server never changes its id, and does nothing after it is declared crashed (rule `new-process-new-id`).
-//! 2. Orders below the highest known ballot are refused, with or without a master.
-//! 3. The backup fences the crashed servers of a list before this server confirms the list
-//!    (rule `fence-before-listing`).
-//! 4. Events of a replaced connection are ignored: connection numbers are never reused.
+//! 1. A server never changes its id, and does nothing after it is declared crashed (rule
+//!    `new-process-new-id`).
+//! 2. The server refuses an order whose ballot is below the highest that it knows, because that order comes
+//!    from a replaced leader. This also holds for a server without a master.
+//! 3. The backup fences all crashed servers in a server list before this server confirms that list to the
+//!    leader (rule `fence-before-listing`).
+//! 4. Events of a replaced connection are ignored. They are recognised by their connection's number, which is
+//!    never reused.
 //! 5. Lock order: this core, then the backup, then the master.
 
 mod adaptive_timeout;

@@ -1,5 +1,6 @@
-//! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls,
-//! votes, listings, quota surveys and the steps of snapshots.
+//! Answers the requests that are neither data operations nor replication: the coordinators' orders, probes,
+//! the pulls of a move, requests for votes on transactions, the listings for a standby, quota surveys, the
+//! steps of snapshots, and queries for the status, the clients, the mirror and the forecast of a stop.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;

@@ -1,13 +1,16 @@
-//! Checks the paths that a server's work takes: new connections, large messages, and replication.
+//! Checks that this server's network paths carry real work: new connections, large messages, and replication
+//! (`docs/design/failure-detection.md`).
 //!
-//! A test of every path would cost too many handshakes. So each server regularly tests only its next peer.
-//! When that test is late, the leader has all paths tested, and so learns whose fault it is.
+//! Testing every path would cost too many handshakes. So each server regularly tests only the path to its
+//! next peer. When that test is late, the leader orders tests of all paths, and so learns which end is at
+//! fault.
 //!
-//! The coordinators are tested too. A bad link to a follower would go unnoticed until that one leads. It
-//! would then declare this server crashed, just when the cluster has lost the former leader's machine.
+//! Each server also tests its paths to all coordinators. Otherwise a bad link to a follower would go
+//! unnoticed until that follower becomes the leader. The new leader would then declare this server crashed,
+//! just when the cluster has lost the former leader's machine.
 //!
 //! # Limits
-//! - Connections that a follower would open as a leader are not tested.
+//! - The connections that a follower would open after it became the leader are not tested.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! The state that all workers share outside the core's lock: the master, its connections to
-//! backups, and the connections that hold replies.
+//! The state that all workers share outside the core's lock: the master, its connections to backups, and the
+//! connections that hold replies.
 //!
-//! A write arrives on any worker, but its acknowledgements arrive on worker 0. So the connection that
-//! holds its reply must be woken from another thread, and the wake must not be lost:
+//! A write arrives on any worker, but its acknowledgements arrive on worker 0. So the connection that holds
+//! its reply must be woken from another thread, and the wake must not be lost:
 //!
 //! ```text
 //!  worker 1, with the client                   worker 0, with the backups
@@ -14,11 +14,11 @@
 //!  checks again, sees 1,000, and replies
 //! ```
 //!
-//! Without the second check, that reply would wait for the next write. If `hold` comes first instead,
-//! `drive_replication` finds the registration.
+//! Without the second check, that reply would wait for the next write. If `hold` comes before the
+//! acknowledgements instead, `drive_replication` finds the registration, and wakes the connection.
 //!
 //! # Invariants
-//! 1. A registered connection is woken once when more is durable, or when the master lease is
+//! 1. A registered connection is woken once when the durable position advances, or when the master lease is
 //!    renewed or given up. A connection that checks both after registering misses no change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};

@@ -1,14 +1,15 @@
-//! Servers probe each other in turn, so that a hung server is soon suspected even without traffic
-//! (RAMCloud, TOCS 2015, section 5.1).
+//! Servers probe each other in turn, so that a hung server is soon suspected even without traffic (RAMCloud,
+//! TOCS 2015, section 5.1).
 //!
 //! # Invariants
 //! 1. At most one probe is in flight, and only to a server that the list shows as live.
-//! 2. Silence counts only while this prober runs. A gap of [`PROBE_PAUSE`] or more between ticks
-//!    restarts a probe's timeout, but only once, so that a busy machine still notices silence.
-//! 3. The prober reports only symptoms. The coordinators verify and decide whether the server is
-//!    dead (rules `new-process-new-id` and `bound-suspicion`).
+//! 2. A peer is not blamed for a pause of this process: a gap of [`PROBE_PAUSE`] or more between two ticks
+//!    restarts the probe's timeout. That happens only once for each probe, so that a busy machine still
+//!    notices a silent peer.
+//! 3. The prober reports only symptoms. The leader probes the server itself, and decides whether the server
+//!    is dead (rules `new-process-new-id` and `bound-suspicion`).
 //!
-//! Pure: time is an argument, and the intervals come from a seeded generator.
+//! The prober does no IO. The time is an argument, and the intervals come from a seeded generator.
 
 use std::collections::VecDeque;
 use std::time::Duration;

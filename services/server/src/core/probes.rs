@@ -1,9 +1,10 @@
 //! Sends the prober's probes over connections, and reports the results back.
 //!
 //! # Invariants
-//! 1. At most one probe is in flight to each server. A hung server holds one connection, however
-//!    often it is chosen.
-//! 2. Inconclusive failures are not reported. The prober's timeout notices the missing answer.
+//! 1. At most one probe is in flight to each server. So a hung server occupies only one connection, however
+//!    often the prober chooses it.
+//! 2. A failure that proves nothing about the peer is not reported to the prober. The prober's timeout then
+//!    notices the missing answer.
 
 use std::time::Duration;
 

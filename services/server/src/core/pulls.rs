@@ -1,5 +1,7 @@
-//! Carries the pulls of a move's target. They have a connection of their own, so that a frozen range
-//! never waits behind a read from a disk.
+//! Sends the *pulls* of a move: the requests with which the target fetches objects from the source.
+//!
+//! Pulls have their own connection. At the end of a move, the range is frozen, and its clients wait for the
+//! last pull. On a shared connection, that pull could wait behind a replica that is read from a disk.
 //!
 //! # Invariants
 //! 1. Every pull gets exactly one answer, which is `None` if it was lost.

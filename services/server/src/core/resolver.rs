@@ -1,13 +1,16 @@
-//! Resolves the transactions that their clients have abandoned. Requests the votes of the peers of
-//! each stale lock or commit record, and decides only this master's records
-//! (`docs/design/transactions.md`).
+//! Commits or aborts the transactions that their clients have abandoned (`docs/design/transactions.md`).
 //!
-//! Say that a client locks keys on masters A and B, with the primary on A, and then dies. After 150 to
-//! 300 ms, both masters find their locks stale:
+//! A client that dies during a commit leaves *records* on the masters: locks, and commit records. For each
+//! stale record, this master asks the masters of the transaction's other keys for their votes. It then
+//! decides only its own record, and the other masters do the same for theirs. One key is the *primary*. Its
+//! lock names all other keys, and their locks name only the primary.
+//!
+//! Say that a client locks keys on masters A and B, with the primary on A, and then dies. After 150 to 300
+//! ms, both masters find their locks stale:
 //!
 //! ```text
 //!  record              asks   the vote    decision
-//!  B's lock            A      Locked      none: it asks again
+//!  B's lock            A      Locked      none: B asks again later
 //!  A's lock            B      Locked      commit, which leaves a commit record
 //!  B's lock            A      Committed   commit
 //!  A's commit record   B      Gone        forget the record
@@ -16,14 +19,18 @@
 //! If the client had died before it locked the key on B, A would hear `Gone`, and abort.
 //!
 //! # Invariants
-//! 1. A vote counts only once a later answer of its master says that it is durable. The master
-//!    says so only under its lease, so it had not been replaced when it voted (rule `log-no-vote-first`).
-//! 2. A table counts as dropped only by a map that was asked for after the record was found.
-//! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
-//!    drop waits for this master, so this master cannot wait for the drop (rule `drop-waits-for-locks`).
-//! 4. A lock's own yes counts like those of its peers, so only when it is synced (rule `sync-each-commit-step`).
-//! 5. Records that wait for the same primary share one query. So the queries of a tick do not grow
-//!    with the keys of a transaction.
+//! 1. A vote counts only once a later answer of the same master confirms that the vote is durable. A master
+//!    confirms that only under its lease, which proves that it had not been replaced when it voted (rule
+//!    `log-no-vote-first`).
+//! 2. A table counts as dropped only if it is missing from a tablet map that was requested after the record
+//!    was found. An older map may lack a table that was created since.
+//! 3. A tablet that is being dropped counts as having no records once its master has released it, or is dead.
+//!    The drop waits for this master's locks, so waiting for the end of the drop would be a deadlock (rule
+//!    `drop-waits-for-locks`).
+//! 4. The yes vote of this master's own lock counts only when it is synced, like the votes of other masters
+//!    (rule `sync-each-commit-step`).
+//! 5. Records that wait for the same primary share one query. So the number of queries in a tick does not
+//!    grow with the number of keys in a transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Tracks the peers that answer no probes, so that the leader can detect partial cuts.
+//! Tracks the peers that answer no probes, so that the leader can detect partial network partitions.
 //!
 //! # Invariants
-//! 1. Any answer ends a silence, however late it is. So a link that is only full is not silent.
+//! 1. Any answer ends a silence, however late the answer is. So a peer behind a congested link does not count
+//!    as silent.
 //! 2. A server whose peers all answer reports nothing, except once when the last silence ends.
 
 use std::collections::{BTreeMap, BTreeSet};

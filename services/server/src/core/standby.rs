@@ -1,5 +1,8 @@
-//! Carries a master's listings to its standby, and the fetches that repair an adopted segment. Answers
-//! the listings of other masters.
+//! The server's messages for standbys (`docs/design/standbys.md`).
+//!
+//! As a master, the server sends its standby *listings*, which name the segments to index. As a standby, it
+//! answers the listings of other masters. After a takeover, it also fetches another replica of an adopted
+//! segment if its own replica is damaged.
 //!
 //! # Invariants
 //! 1. Every listing and every fetch gets exactly one answer, which is `None` if it was lost.

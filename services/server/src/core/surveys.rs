@@ -1,8 +1,9 @@
-//! Carries a master's quota surveys to the other masters (`docs/design/quotas.md`).
+//! Sends a master's quota *surveys*, which ask the other masters how much of a table's quota they use and
+//! claim (`docs/design/quotas.md`).
 //!
 //! # Invariants
-//! 1. At most one survey is open. It ends when each master has answered, has timed out, or is
-//!    declared crashed.
+//! 1. At most one survey is open. It ends when each master has answered, has timed out, or is declared
+//!    crashed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

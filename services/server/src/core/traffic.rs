@@ -1,7 +1,7 @@
 //! Measures how long operations take on this server, and counts waits.
 //!
 //! # Invariants
-//! 1. Measuring reads no clock: operations share the timestamps that their batch needs anyway.
+//! 1. Measuring adds no reading of the clock: operations share the timestamps that their batch needs anyway.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
