@@ -79,6 +79,9 @@ impl<H: FrontHost> TableCollections<H> {
 
     /// Whether the collection's key in the table already holds the same elements. `found` is the key's
     /// object.
+    ///
+    /// # Errors
+    /// If the read transaction fails.
     pub async fn holds(
         &self,
         collection: &AssembledCollection,
