@@ -30,7 +30,6 @@
 //! 4. The caller calls `take` and `close`.
 //!
 //! # The driver's duties
-//!
 //! After a caller has used the session, and after each of its own events, the driver:
 //! - opens a connection for each [`ClientSession::poll_connect`], and reports the result with
 //!   [`ClientSession::connected`], [`ClientSession::lost`] or [`ClientSession::refused`];
