@@ -10,8 +10,8 @@ use super::thresholds::{DELAY_FREE_DIVISOR, MISSING_SERVER_DELAY};
 use crate::core::view::LeaderView;
 
 /// The reason for the delay, for operators.
-pub(super) const AWAITS_SERVER: &str =
-    "a server is missing, and has five minutes to return; `ramkeep balance now` does not wait";
+pub(super) const AWAITS_SERVER: &str = "a server is missing, so balancing waits up to five minutes for its \
+     return: run `ramkeep balance now` to stop waiting";
 
 /// The end of the delay, while the cluster is degraded.
 #[derive(Debug, Default)]

@@ -93,7 +93,10 @@ impl Priorities {
             }
         } else {
             let avoided = fills.avoided.map(|server| {
-                format!("server {server} keeps failing, and gets no tablets; `ramkeep balance now` ends that")
+                format!(
+                    "server {server} keeps failing, so balancing gives it no tablets: when it is \
+                     repaired, run `ramkeep balance now`"
+                )
             });
             Self { last_goal: MoveGoal::Even, ..spreads_only(avoided, evacuations) }
         }
@@ -134,7 +137,7 @@ impl Priorities {
         let unplanned = plan.waits.range(..=self.last_goal).next();
         let of_layout = failed.or(unplanned.map(|(goal, why)| (*goal, (*why).to_owned())));
         let of_layout = of_layout.map(|(goal, why)| match goal {
-            MoveGoal::Spread => format!("a table has yet to spread, because {why}"),
+            MoveGoal::Spread => format!("{why} (a table is waiting to spread)"),
             _ => why,
         });
         let reasons = Vec::from_iter([failed_evacuation, of_layout, hold].into_iter().flatten());

@@ -185,19 +185,26 @@ impl MoveRounds {
                 Origin::PlannedMove,
             ));
         }
-        let lack = if kind == MoveKind::HotRange {
-            "is hot, but by one key or by more data than can leave it"
+        let why = if kind == MoveKind::HotRange {
+            format!(
+                "the high load of server {from} is caused by one key, or by more data than can move: \
+                 distribute the requests over more keys"
+            )
         } else if is_empty {
             self.split = match self.split {
                 SplitPolicy::BetweenTablets => SplitPolicy::Nowhere,
                 SplitPolicy::Anywhere | SplitPolicy::Nowhere => SplitPolicy::Anywhere,
             };
-            "has no tablet of a fitting size"
+            format!(
+                "server {from} has found no range of the right size to move: wait for the retry"
+            )
         } else {
-            "has only tables that are being created or dropped"
+            format!(
+                "the tables of server {from} are being created or dropped: wait until that has finished"
+            )
         };
         self.beginning.remove(&from);
-        self.retries_of(Some(kind)).record(now, from, format!("server {from} {lack}"));
+        self.retries_of(Some(kind)).record(now, from, why);
         None
     }
 

@@ -38,6 +38,12 @@ use crate::state::{grant, width};
 type Burden = [f64; MEASURES];
 const MEASURES: usize = 3;
 
+/// The reasons, for operators, why a table cannot change its home at present.
+const AWAITS_TABLE: &str =
+    "a table is not served yet, or its size is not reported yet: wait, and it will move afterwards";
+const GROWS_TOO_FAST: &str =
+    "a table grows too fast to move as a whole: wait until it grows more slowly";
+
 /// Tablets that need one common home: a kept table, the tables that are kept together, or one tablet of a
 /// spread table that cannot be cut.
 #[derive(Debug)]
@@ -111,9 +117,9 @@ impl<'a> HomeSeeker<'a> {
             seeker.burden[0] += bytes as f64;
             seeker.burden[1] += ((u128::from(table.rate) * width(tablet)) >> u64::BITS) as f64;
             if !table.is_served || table.size.bytes.is_none() {
-                seeker.pinned = Some("a table that is to move is not served or not reported yet");
+                seeker.pinned = Some(AWAITS_TABLE);
             } else if layout.growth(table) == Growth::Fast {
-                seeker.pinned = Some("a table that is to move grows too fast for that");
+                seeker.pinned = Some(GROWS_TOO_FAST);
             }
             if let Some(at) = layout.index_of(tablet.owner) {
                 let holding = holdings.entry(at).or_default();

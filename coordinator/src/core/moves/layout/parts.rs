@@ -46,10 +46,10 @@ use crate::state::{grant, width};
 
 /// The reason, for operators, why one master gets no part of a table while other masters have room.
 const TOO_FULL_FOR_PART: &str =
-    "a master is too full to take its part of a table: remove some of its data, or raise its --ram";
+    "a master is too full to take its part of a table: give that server more --ram";
 /// The reason, for operators, why a nearly full master is not relieved: the move history forbids every move.
-pub(super) const RELIEF_WOULD_RETURN: &str = "a master is nearly full, and the masters with room have given its \
-     ranges away before, as they hold much under few keys: add a server, or use `ramkeep move`";
+pub(super) const RELIEF_WOULD_RETURN: &str = "a few large keys keep a master nearly full, and the masters \
+     with room have already had to give those keys away: add a server";
 
 /// What the planner compares to even out the parts of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
