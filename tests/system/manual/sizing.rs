@@ -37,24 +37,44 @@ fn a_real_master_has_the_room_that_the_formulas_give() {
     assert!(error.abs() < segment_size_for(MEMORY).into(), "{error}");
 }
 
+/// A server with default settings, TLS and frames on a disk, as the page's tables assume.
+fn default_shape(segment_size: u64, replica_memory: Option<SizeOrAuto>) -> ServerShape {
+    ServerShape {
+        has_master: true,
+        has_backup: true,
+        segment_size,
+        replicas: Some(2),
+        frames: None,
+        stored_frames: 0,
+        replica_memory,
+        is_in_memory: false,
+        workers: 1,
+        listeners: 1,
+        has_tls: true,
+    }
+}
+
+#[test]
+fn the_table_of_ram_has_the_memory_that_servers_derive() {
+    let text = page::read("sizing").replace(',', "");
+    for (ram, segment) in [(768, 2), (1_024, 2), (1_536, 2), (3_072, 2), (12_288, 4), (49_152, 8)] {
+        let memory = default_shape(segment << 20, None).within(ram << 20, None).memory;
+        let data = 0.8 * 2.0 * usable_memory(memory, segment << 20) as f64 / GIB as f64;
+        let data = match data < 1.0 {
+            true => format!("{:.0} MiB", data * 1024.0),
+            false => format!("{data:.*} GiB", usize::from(data < 10.0)),
+        };
+        let row = format!("iB | {segment}MiB | {}MiB | {data} |", memory >> 20);
+        assert!(text.contains(&row), "--ram {ram}MiB: {row}");
+    }
+}
+
 #[test]
 fn the_table_of_machines_has_the_sizes_that_servers_derive() {
     let rows =
         [(4, 2), (8, 2), (16, 4), (32, 8), (64, 8), (256, 8)].map(|(ram, segment): (u64, u64)| {
             let data = |(machines, replica_memory): (u32, _)| {
-                let shape = ServerShape {
-                    has_master: true,
-                    has_backup: true,
-                    segment_size: segment << 20,
-                    replicas: Some(2),
-                    frames: None,
-                    stored_frames: 0,
-                    replica_memory,
-                    is_in_memory: false,
-                    workers: 1,
-                    listeners: 1,
-                    has_tls: true,
-                };
+                let shape = default_shape(segment << 20, replica_memory);
                 let usable =
                     usable_memory(shape.within(ram * GIB / 4 * 3, None).memory, segment << 20);
                 let data = 0.8 * f64::from(machines - 1) * usable as f64 / GIB as f64;
