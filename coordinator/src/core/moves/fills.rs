@@ -5,9 +5,9 @@
 //! ```text
 //!  memory        1,024
 //!  capacity        976   memory, less 6 segments that the log itself needs
-//!  fillable        840   capacity, less a segment for the hash index and the eighth of memory that moves leave free
+//!  fillable        840   capacity, less a segment for the hash index, and less an eighth of memory
 //!  taken           400   as the master reports it
-//!  free            540   as the master reports it; a little less than capacity − taken, as the log keeps a reserve
+//!  free            540   as reported; less than capacity − taken, because the log keeps a reserve
 //!  move budget     203   half of what is free beyond a reserve of (taken + free) / 7
 //! ```
 //!
