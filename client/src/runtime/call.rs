@@ -122,7 +122,7 @@ impl CallSubject<'_> {
         deadline: Micros,
     ) -> Option<Result<(OpId, Turn), Error>> {
         let session = &mut state.session;
-        let call = session.open(false);
+        let call = session.open();
         let begun = match self {
             _ if now >= deadline => Err(DEADLINE_EXCEEDED.into()),
             Self::Data(operation) => {
@@ -356,7 +356,7 @@ impl BatchCall<'_> {
             let begun = &mut self.begun;
             let need = || Capacity::of_window(rest.clone());
             let begin = |state: &mut ShardState| {
-                let call = state.session.open(false);
+                let call = state.session.open();
                 state.session.begin_window(now, call, rest.clone(), deadline, begun);
                 // If only a part of the window fits, run that part. The next window begins with the rest.
                 if begun.is_empty() {

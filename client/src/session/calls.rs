@@ -1,15 +1,11 @@
 //! Calls. A call is the group of operations that one caller waits for.
 //!
-//! A driver may let one waiting caller, the *poller*, poll the connections for all calls. The async client
-//! does not: it opens every call with `may_poll` set to false.
-//!
 //! # Invariants
 //! 1. A call is *over* when all its operations have their results. Its waker is then woken, once.
-//! 2. A call that waits and may poll is in `candidates`.
-//! 3. Only the results of calls that are over count as *ready*. A driver may stop receiving while too many
+//! 2. Only the results of calls that are over count as *ready*. A driver may stop receiving while too many
 //!    bytes are ready. That cannot deadlock, because callers need no further answer to take those results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::task::Waker;
 
 use ramkeep_wire::Micros;
@@ -30,9 +26,7 @@ struct OpenCall {
     partial_bytes: usize,
     /// The bytes of its results that its caller can take.
     ready_bytes: usize,
-    may_poll: bool,
     waker: Option<Waker>,
-    is_candidate: bool,
 }
 
 /// A slab of the open calls, and the wakers of their callers.
@@ -40,8 +34,6 @@ struct OpenCall {
 pub(super) struct OpenCalls {
     all: Vec<OpenCall>,
     free: Vec<CallId>,
-    /// Waiting calls that may become the poller. Finished ones are skipped later.
-    candidates: VecDeque<CallId>,
     waiting: usize,
     /// The bytes of the results that callers can take.
     ready_bytes: usize,
@@ -90,7 +82,7 @@ impl OpenCalls {
     }
 
     #[inline]
-    pub(super) fn open(&mut self, may_poll: bool) -> CallId {
+    pub(super) fn open(&mut self) -> CallId {
         self.lone = if self.free.len() == self.all.len() { self.lone.saturating_add(1) } else { 0 };
         let id = self.free.pop().unwrap_or_else(|| {
             self.all.push(OpenCall::default());
@@ -99,7 +91,6 @@ impl OpenCalls {
         let call = &mut self.all[id.0 as usize];
         call.open = true;
         call.remaining = 0;
-        call.may_poll = may_poll;
         id
     }
 
@@ -147,32 +138,11 @@ impl OpenCalls {
         if !open.waker.as_ref().is_some_and(|old| old.will_wake(waker)) {
             open.waker = Some(waker.clone());
         }
-        if open.may_poll && !open.is_candidate {
-            open.is_candidate = true;
-            self.candidates.push_back(call);
-        }
     }
 
     #[cfg(feature = "shell")]
     pub(super) fn unfollow(&mut self, call: CallId) {
         self.all[call.0 as usize].waker = None;
-    }
-
-    #[inline]
-    pub(super) fn choose_poller(&mut self) -> Option<CallId> {
-        while let Some(id) = self.candidates.pop_front() {
-            let call = &mut self.all[id.0 as usize];
-            call.is_candidate = false;
-            if call.open
-                && call.may_poll
-                && call.remaining > 0
-                && let Some(waker) = call.waker.take()
-            {
-                self.wakes.push(waker);
-                return Some(id);
-            }
-        }
-        None
     }
 
     pub(super) fn wake_callers(&mut self) {
@@ -269,7 +239,7 @@ mod tests {
     #[test]
     fn a_call_is_over_with_its_last_operation() {
         let mut calls = OpenCalls::default();
-        let call = calls.open(true);
+        let call = calls.open();
         calls.add(call);
         calls.add(call);
         calls.follow(call, Waker::noop());
@@ -284,7 +254,7 @@ mod tests {
     #[test]
     fn only_results_that_a_caller_can_take_are_a_backlog() {
         let mut calls = OpenCalls { max_ready_bytes: Some(100), ..OpenCalls::default() };
-        let call = calls.open(false);
+        let call = calls.open();
         calls.add(call);
         calls.add(call);
         calls.finish(call, 1_000);
@@ -293,20 +263,5 @@ mod tests {
         assert!(calls.is_backlogged());
         calls.close(call);
         assert_eq!(calls.ready_bytes, 0);
-    }
-
-    #[test]
-    fn only_a_call_that_waits_and_may_poll_becomes_the_poller() {
-        let mut calls = OpenCalls::default();
-        let [over, sleeping, waiting] = [true, false, true].map(|may_poll| {
-            let call = calls.open(may_poll);
-            calls.add(call);
-            calls.follow(call, Waker::noop());
-            call
-        });
-        calls.finish(over, 0);
-        assert_eq!(calls.choose_poller(), Some(waiting));
-        assert!(calls.wakes.len() == 2 && calls.choose_poller().is_none());
-        assert!(!calls.is_over(sleeping));
     }
 }

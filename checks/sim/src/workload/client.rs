@@ -180,7 +180,7 @@ impl ClientDriver {
     }
 
     fn create_table<L: Clone>(&mut self, context: &Context<'_>, sessions: &mut [ClientSession<L>]) {
-        let id = sessions[0].open(false);
+        let id = sessions[0].open();
         let name = table_name(self.tables.len());
         let request = Request::CreateTable { name, once: None };
         let asked = sessions[0].ask(id, request, context.now + CREATE_DEADLINE);
@@ -261,7 +261,7 @@ impl ClientDriver {
             }
             asked.push(op);
         }
-        let id = session.open(true);
+        let id = session.open();
         let mut begun = Vec::new();
         let deadline = context.now + self.config.deadline;
         let operations = asked.iter().map(AskedOp::operation);
@@ -280,7 +280,7 @@ impl ClientDriver {
         from: &ScanPosition,
         scan: Box<WorkloadScan>,
     ) -> &mut WorkloadCall {
-        let id = session.open(true);
+        let id = session.open();
         let deadline = context.now + self.config.deadline;
         let table = scan.table();
         let page = Operation::Scan { table, from };
@@ -295,7 +295,7 @@ impl ClientDriver {
         session: &mut ClientSession<L>,
         number: usize,
     ) -> &mut WorkloadCall {
-        let id = session.open(true);
+        let id = session.open();
         let deadline = context.now + self.config.deadline;
         let call = ExpiringCall::begin(context, &self.tables, self.workload.draws_newer());
         context.log(format_args!("asks {call:?}"));

@@ -58,7 +58,7 @@ impl Task {
             body,
             attempt: Attempt::new(rig.now).until(rig.now + deadline),
             stage: TaskStage::Reserving,
-            call: rig.session.open(false),
+            call: rig.session.open(),
             fetches: Vec::new(),
             begun: Vec::new(),
             runs: 0,

@@ -22,10 +22,10 @@ use crate::transaction::Prepares;
 use crate::types::Outcome;
 
 impl<L: Clone> ClientSession<L> {
-    /// Opens an empty call. With `may_poll`, [`ClientSession::choose_poller`] may choose it.
+    /// Opens an empty call.
     #[inline]
-    pub fn open(&mut self, may_poll: bool) -> CallId {
-        self.calls.open(may_poll)
+    pub fn open(&mut self) -> CallId {
+        self.calls.open()
     }
 
     /// Begins an operation of `call`, which ends at `deadline` at the latest.

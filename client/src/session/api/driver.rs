@@ -272,12 +272,6 @@ impl<L: Clone> ClientSession<L> {
         self.calls.has_callers()
     }
 
-    /// Chooses a waiting call to poll the connections for all calls, and wakes it. `None`: no
-    /// waiting call may poll.
-    pub fn choose_poller(&mut self) -> Option<CallId> {
-        self.calls.choose_poller()
-    }
-
     /// Adds a waker to those that [`ClientSession::take_wakes`] returns.
     pub fn wake(&mut self, waker: Waker) {
         self.calls.wake(waker);

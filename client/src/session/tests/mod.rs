@@ -219,7 +219,7 @@ impl Bench {
 
     /// Begins an operation that is not sent yet.
     fn begin(&mut self, operation: Operation<'_>, deadline: Micros) -> Result<OpId, NotStarted> {
-        let call = self.session.open(true);
+        let call = self.session.open();
         let begun = self.session.begin(self.now, call, operation, deadline);
         match begun {
             Ok(op) => {
@@ -231,7 +231,7 @@ impl Bench {
     }
 
     fn ask(&mut self, request: Request) -> OpId {
-        let call = self.session.open(false);
+        let call = self.session.open();
         let deadline = self.now + Duration::from_secs(5);
         let op = self.session.ask(call, request, deadline).unwrap();
         self.calls.insert(op, call);

@@ -156,7 +156,7 @@ impl SimHost {
         count: usize,
         begin: impl Fn(&mut FrontSession, CallId, usize) -> Result<OpId, NotStarted>,
     ) -> Vec<OpResult> {
-        let call = self.state().session.open(false);
+        let call = self.state().session.open();
         let begin = |at| {
             begin(&mut self.state().session, call, at).map_err(|why| match why {
                 NotStarted::Refused(error) => error,

@@ -183,7 +183,7 @@ impl Teller {
                     None => return true,
                 },
             };
-        let call = session.open(true);
+        let call = session.open();
         let tables = self.tables.clone();
         let mut desk =
             Desk { context, session, tables: &tables, call, deadline, begun: Vec::new() };
