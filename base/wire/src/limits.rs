@@ -12,6 +12,9 @@ const TARGET_SEGMENT_COUNT: u64 = 512;
 /// Clients leave `1 / RESTART_RESERVE` of the memory to replays. After a restart, hashes divide the
 /// logs only roughly evenly, so masters that were full could not take them back without it.
 pub const RESTART_RESERVE: u64 = 64;
+/// A master refuses a move, other than a drain's, that would leave less than `1 / MOVE_RESERVE` of its memory free for
+/// clients. The leader plans its moves by the same value.
+pub const MOVE_RESERVE: u64 = 8;
 /// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
 /// the most that its index may take.
 pub const INDEX_RESERVE: u64 = 8;

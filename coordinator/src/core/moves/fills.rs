@@ -16,12 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
+use ramkeep_wire::limits::{MOVE_RESERVE, OVERHEAD_SEGMENTS};
 
-use super::thresholds::{
-    NEGLIGIBLE_MASTERS_DIVISOR, TARGET_REFUSAL_DIVISOR, TARGET_RESERVE_DIVISOR,
-    TIGHT_MEMORY_DIVISOR,
-};
+use super::thresholds::{NEGLIGIBLE_MASTERS_DIVISOR, TARGET_RESERVE_DIVISOR, TIGHT_MEMORY_DIVISOR};
 use crate::core::view::LeaderView;
 use crate::state::{Server, State};
 
@@ -55,7 +52,7 @@ impl MasterFill {
     /// other half allows for errors in a range's estimated size, and for clients that write during the move.
     pub(super) fn move_budget(&self) -> u64 {
         let reserve = self.taken.saturating_add(self.free) / TARGET_RESERVE_DIVISOR;
-        self.free.saturating_sub(reserve.max(self.memory / TARGET_REFUSAL_DIVISOR)) / 2
+        self.free.saturating_sub(reserve.max(self.memory / MOVE_RESERVE)) / 2
     }
 
     /// Whether the master is so full that it may soon have no budget for the moves that spread a table.
@@ -198,7 +195,7 @@ fn capacity(state: &State, server: &Server) -> u64 {
 /// log, and a target refuses to fill the last eighth of its memory. With segments of 2 MiB, 98 MiB of a
 /// master with 128 MiB are fillable, and nothing of a master with 16 MiB.
 pub(super) fn fillable(memory: u64, capacity: u64, segment_size: u32) -> u64 {
-    capacity.saturating_sub(u64::from(segment_size) + memory / TARGET_REFUSAL_DIVISOR).max(1)
+    capacity.saturating_sub(u64::from(segment_size) + memory / MOVE_RESERVE).max(1)
 }
 
 /// The capacities of all masters, whether they are present or absent.

@@ -62,11 +62,8 @@ pub(super) const TIGHT_MEMORY_DIVISOR: u64 = 3;
 /// could fill up during [`MISSING_SERVER_DELAY`].
 pub(super) const DELAY_FREE_DIVISOR: u64 = 4;
 /// Balancing leaves this fraction of a target free. It is a little more than the target demands
-/// ([`TARGET_REFUSAL_DIVISOR`]), so that the target accepts the planned moves.
+/// ([`MOVE_RESERVE`](ramkeep_wire::limits::MOVE_RESERVE)), so that the target accepts the planned moves.
 pub(super) const TARGET_RESERVE_DIVISOR: u64 = 7;
-/// A target refuses a move, other than a drain's, that would leave less than this fraction of its `--memory`
-/// free. This value must match the master's (`HEADROOM_DIVISOR` in `master/src/store/replay/measure.rs`).
-pub(super) const TARGET_REFUSAL_DIVISOR: u64 = 8;
 /// A master is *nearly full* if less than this fraction is free. It then gives the same fraction away in one
 /// move. Such a move is short, so several full masters that share a target all accept writes again soon.
 pub(super) const NEARLY_FULL_DIVISOR: u64 = 16;

@@ -25,6 +25,8 @@ use ramkeep_wire::order::{Estimate, LastReport};
 use ramkeep_wire::segment::VerifiedSegment;
 
 use super::winners::{Winner, Winners};
+use ramkeep_wire::limits::MOVE_RESERVE;
+
 use super::{Replay, calls};
 use crate::index;
 use crate::state::{MemoryNeed, ReplayError, charged_len};
@@ -89,7 +91,7 @@ impl Replay {
     ) -> Result<(), ReplayError> {
         let need = MemoryNeed::worst_case(bytes, Some(objects));
         let mut writer = store.writer();
-        let part = if is_drain { DRAIN_HEADROOM_DIVISOR } else { HEADROOM_DIVISOR };
+        let part = if is_drain { DRAIN_HEADROOM_DIVISOR } else { MOVE_RESERVE };
         let kept = writer.account().budget() / part;
         let room = if is_drain { Writer::room_for_data } else { Writer::room_for_replays };
         writer.check_room(self.id, need, kept, room)?;
