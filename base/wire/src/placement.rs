@@ -52,7 +52,7 @@ pub struct GrowthLimits {
     /// The bytes of log for which backups have room, and which dead entries may fill under heavy writes.
     pub log_room: u64,
     /// Whether inserts must not outrun the moves that are due from this master, because a table is spreading from it
-    /// or it is nearly full.
+    /// or it is short of memory.
     pub slows_inserts: bool,
     /// Whether it has tables that spread when it gets full, so that writers may wait for that even
     /// while balancing is off.

@@ -322,7 +322,7 @@ fn a_whole_group_that_was_killed_goes_on() {
 }
 
 /// Bytes by which the backlog may exceed its limit, because they were already in flight.
-const SLACK: usize = 2 << 20;
+const MARGIN: usize = 2 << 20;
 
 #[test]
 #[ignore = "long"]
@@ -330,10 +330,10 @@ fn one_whose_disk_hangs_keeps_a_bounded_part_and_catches_up() {
     let mut world = World::group();
     let slow = world.others()[0];
     world.machine(slow).hold_disk = true;
-    decide(&mut world, MAX_UNWRITTEN_BYTES + 2 * SLACK);
+    decide(&mut world, MAX_UNWRITTEN_BYTES + 2 * MARGIN);
     let unwritten = world.unwritten(slow);
     assert!(unwritten > MAX_UNWRITTEN_BYTES / 2, "{unwritten}");
-    assert!(unwritten < MAX_UNWRITTEN_BYTES + SLACK, "{unwritten}");
+    assert!(unwritten < MAX_UNWRITTEN_BYTES + MARGIN, "{unwritten}");
     world.machine(slow).hold_disk = false;
     world.sync(slow);
     world.run(SETTLED);
@@ -346,9 +346,9 @@ fn a_leader_whose_disk_hangs_refuses_before_it_has_too_much() {
     let mut world = World::group();
     let leader = world.leader();
     world.machine(leader).hold_disk = true;
-    decide(&mut world, MAX_UNWRITTEN_BYTES + 2 * SLACK);
+    decide(&mut world, MAX_UNWRITTEN_BYTES + 2 * MARGIN);
     let unwritten = world.unwritten(leader);
-    assert!(unwritten < MAX_UNWRITTEN_BYTES + SLACK, "{unwritten}");
+    assert!(unwritten < MAX_UNWRITTEN_BYTES + MARGIN, "{unwritten}");
     world.run(SETTLED);
     assert_ne!(world.leader(), leader, "one whose disk works leads");
     world.machine(leader).hold_disk = false;

@@ -9,7 +9,7 @@ use ramkeep_wire::TransferWindow;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 
 /// Lower bound for RTT samples, so that shorter delays do not shrink a window.
-const RTT_FLOOR: Duration = Duration::from_millis(20);
+const MIN_RTT: Duration = Duration::from_millis(20);
 /// The smallest part of a replica, except its last one.
 pub(super) const MIN_PART: usize = 64 << 10;
 /// The largest part on a short link. With its header it fits a connection's buffer, and the peer
@@ -44,7 +44,7 @@ impl PartSize {
 
     pub(super) fn answered(&mut self, bytes: usize, elapsed: Duration) {
         self.min_rtt = self.min_rtt.min(elapsed);
-        self.window.answered(bytes, bytes, elapsed.max(RTT_FLOOR));
+        self.window.answered(bytes, bytes, elapsed.max(MIN_RTT));
     }
 }
 

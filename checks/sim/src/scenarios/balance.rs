@@ -49,7 +49,7 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
         masters.extend([stage.add_master()?, stage.add_master()?]);
         stage.settle()?;
         let each = Vec::from_iter(masters.iter().map(|machine| stage.objects(*machine)));
-        // The slack is ten objects, and half as much more after a move that took too many.
+        // The tolerance is ten objects, and half as much more after a move that took too many.
         ensure(each.iter().all(|count| count.abs_diff(67) <= 15), &format!("they have {each:?}"))?;
         for leaves in [masters.remove(round % 2), masters.remove(1)] {
             let server = stage.server_of(leaves);
@@ -68,7 +68,7 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
 
 pub(super) fn balance_comes_to_rest_with_large_objects(lines: Lines) -> Played {
     // Two objects fill a segment, as those of 1 MB do. Each prefix gives them other hashes, and
-    // with the last one a fixed slack moves a range to and fro.
+    // with the last one a fixed tolerance moves a range to and fro.
     let value = "x".repeat(3_800);
     for prefix in [9, 15, 17, 20] {
         let keys = Vec::from_iter((0..60).map(|key| format!("{prefix}-{key}")));

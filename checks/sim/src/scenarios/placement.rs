@@ -143,7 +143,7 @@ pub(super) fn placement_a_spread_does_not_block_clients_without_a_leader(lines: 
     }
     stage.ask(Request::SetTogether { name, is_together: false })?;
     let is_slowed = |stage: &ScenarioStage| {
-        stage.world.master(stage.master).is_some_and(|it| it.store().writer().is_spreading())
+        stage.world.master(stage.master).is_some_and(|it| it.store().writer().is_pressed())
     };
     stage.until("the move has begun", |stage| {
         is_slowed(stage) && stage.world.master(stage.master).is_some_and(Master::moves)

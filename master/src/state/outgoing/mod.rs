@@ -75,9 +75,9 @@ impl OutgoingMoves {
     /// order to slow inserts. That order expires because no move begins without a leader, so slow inserts
     /// would be useless.
     pub(crate) fn handle_tick(&mut self, now: Micros, timeout: Duration) {
-        self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_spreading());
+        self.shedding.handle_tick(now, timeout, self.outflow.is_some() || self.is_pressed());
         planted::hook!(SLOW_INSERTS_FOR_EVER => return);
-        if self.is_spreading() && now.since(*self.renewed_at.get_or_insert(now)) >= timeout {
+        if self.is_pressed() && now.since(*self.renewed_at.get_or_insert(now)) >= timeout {
             self.limit_growth(GrowthLimits { slows_inserts: false, ..self.limits }, self.memory);
         }
     }
@@ -146,13 +146,13 @@ impl OutgoingMoves {
     /// Whether the leader has said that moves from this master are due, and that inserts must not outrun
     /// them. Either a table is spreading from here, or this master is short of memory. The next move may have
     /// to wait for other masters' moves.
-    pub(crate) fn is_spreading(&self) -> bool {
+    pub(crate) fn is_pressed(&self) -> bool {
         self.limits.slows_inserts
     }
 
     /// Whether inserts are being paused for the sake of such moves.
     pub(crate) fn holds_up_inserts(&self, now: Micros) -> bool {
-        self.is_spreading() && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
+        self.is_pressed() && self.inflow.as_ref().is_some_and(|inflow| inflow.is_reached(now))
     }
 
     #[inline]

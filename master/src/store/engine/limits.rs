@@ -236,9 +236,9 @@ impl Writer {
         self.replays.ranges().copied().chain(self.sweep.pending())
     }
 
-    /// Whether moves are about to take parts of a table away.
-    pub fn is_spreading(&self) -> bool {
-        self.moves.is_spreading()
+    /// Whether moves are about to take data away, because a table is spreading or this master is short of memory.
+    pub fn is_pressed(&self) -> bool {
+        self.moves.is_pressed()
     }
 
     /// Whether a sweep is about to free memory.

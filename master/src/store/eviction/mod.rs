@@ -113,8 +113,8 @@ fn excess(writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
                 counts.bytes.saturating_sub(level)
             })
         }
-        // The objects that wait for the sweep, or for their table to spread, still count as live.
-        EvictionScope::Memory if writer.is_sweeping() || writer.is_spreading() => 0,
+        // The objects that wait for the sweep, or for a move that is due, still count as live.
+        EvictionScope::Memory if writer.is_sweeping() || writer.is_pressed() => 0,
         EvictionScope::Memory => {
             let spare = counts.bytes.saturating_sub(writer.account().payload / RETAINED_DIVISOR);
             excess_of_memory(writer).min(spare)

@@ -66,8 +66,8 @@ impl ClusterMemory {
 
     /// The number of masters that are not even. All must have the same memory.
     pub(crate) fn uneven(&self) -> usize {
-        let slack = (self.mean() * EVEN_PERCENT / 100).max(EVEN_BYTES);
-        self.deviations().filter(|bytes| *bytes > slack).count()
+        let tolerance = (self.mean() * EVEN_PERCENT / 100).max(EVEN_BYTES);
+        self.deviations().filter(|bytes| *bytes > tolerance).count()
     }
 
     /// How far the live bytes of a master are from the mean at most, in percent with one decimal.
