@@ -21,8 +21,8 @@ use super::tables::RowRuns;
 
 /// About the bytes of a log entry beside its value.
 const ENTRY_BYTES: f64 = 50.0;
-/// A master may keep 3/2 of its live bytes as dead space, but at least 112 MiB. These limits are
-/// well above that.
+/// These are well above the dead space that a master keeps under heavy overwrites (`docs/sizing.md`), so the cleaner has
+/// begun when the measurement does.
 const TURNOVER_WRITES_PER_KEY: f64 = 2.0;
 const TURNOVER_BYTES_PER_MASTER: f64 = (192 << 20) as f64;
 
