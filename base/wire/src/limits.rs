@@ -15,7 +15,7 @@ pub const RESTART_RESERVE: u64 = 64;
 /// A master refuses a move, other than a drain's, that would leave less than `1 / MOVE_RESERVE` of its memory free for
 /// clients. The leader plans its moves by the same value.
 pub const MOVE_RESERVE: u64 = 8;
-/// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
+/// Clients also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
 /// the most that its index may take.
 pub const INDEX_RESERVE: u64 = 8;
 /// Segments of a master that do not count as capacity: the cleaner's three, two heads, and one that is

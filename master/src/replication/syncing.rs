@@ -8,7 +8,7 @@
 //!  event                                      a power failure would need
 //!  8 is in the memory of its backups          3
 //!  8 is on their disks                        3
-//!  head 9 opens; its digest names 8, not 3    3, because the older digest counts
+//!  the head's next digest names 8, not 3      3, because the older digest counts
 //!  that digest is on the disks                8; the replicas of 3 are freed
 //! ```
 //!

@@ -30,15 +30,16 @@
 //!
 //! 7. A read looks in S's own index first, and then in the index of the replicas. A write first copies the
 //!    key's adopted object into S's log.
-//! 8. S waits up to 6 s for M's server to restart. If that server returns, the leader moves the tablets back
-//!    to it. Otherwise S absorbs the adopted segments. If their data does not fit, the leader first moves a
-//!    part of it to other masters.
+//! 8. S waits up to 6 s for M's server to restart, or less if memory is short, and then absorbs the adopted
+//!    segments. If that server or a replacement arrives before the adoption ends, the leader moves the
+//!    tablets to it. If the adopted data does not fit, the leader first moves a part of it to other masters.
 //! 9. S appends a digest without the adopted segments. When that digest is synced, the coordinators end the
 //!    adoption, and the backups free M's replicas.
 //!
 //! If S is not ready, or fails before step 6, the leader falls back to a *scattered* recovery, in which other
-//! masters replay the whole log. If S crashes between steps 6 and 9, its digest names M's segments, so its
-//! own recovery replays both logs.
+//! masters replay the whole log. If S finds in step 4 that it cannot adopt, S replays the whole log itself.
+//! If S crashes between steps 6 and 9, its recovery is always scattered, even if S has a standby. That
+//! recovery replays S's log, and the segments of M that S's digest names.
 //!
 //! # Files
 //! ```text

@@ -11,7 +11,9 @@
 //!  move budget     203   half of what is free beyond a reserve of (taken + free) / 7
 //! ```
 //!
-//! `capacity` and `fillable` do not depend on the master's data, so a move changes no master's share.
+//! `capacity` and `fillable` do not depend on the master's data, so a move changes no master's share. This
+//! capacity includes the indexes and the free margin, so it is larger than the master's own *capacity*
+//! (`master/src/state/memory.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

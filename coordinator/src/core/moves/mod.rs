@@ -7,15 +7,17 @@
 //! - A *kept* table belongs whole on one master, because a client's batch then needs only one message. New
 //!   tables are normally kept. An operator can keep several tables *together*, on the same master.
 //! - A *spread* table belongs on all masters. A kept table spreads when it is too large or too busy for one
-//!   master, and the planner never undoes that. It is *spreading* until every master has a part.
+//!   master, or when memory is tight on all masters (`layout/outgrown.rs`), and the planner never undoes
+//!   that. It is *spreading* until every master has a part.
 //! - A master's *part* of a table is all of the table's tablets that the master owns. The *width* of a part or
 //!   a range is its number of key hashes.
 //! - A master's *fillable* bytes are the memory that moves could fill if the master were empty.
 //! - A master's *share* is what the master should have. Its share of a spread table is in proportion to its
 //!   fillable bytes. A part is *even* if it differs from the share by no more than a *tolerance*.
 //! - A master's *move budget* is the bytes that one move may add to it at present.
-//! - A source is *pressed* if its writers could fill it before its move gets a turn. A pressed master slows
-//!   inserts down, and lets writers wait for memory instead of refusing them.
+//! - A master is *pressed* if it is the source of a spread, or if a move from it is due while it is too full
+//!   to have a move budget itself. Its writers could then fill it before the move has run. A pressed master
+//!   slows inserts down, and lets writers wait for memory instead of refusing them.
 //! - An *evacuation* takes data off a master that cannot hold it: a master that is being drained, or an
 //!   *overfull* standby, which has taken over more of a crashed master's data than fits in its memory.
 //!

@@ -10,7 +10,9 @@
 //!                     masters get their shares.
 //! ```
 //!
-//! Rows 1 to 3 also run while balancing is off.
+//! Rows 1 to 3 also run while balancing is off. Rows 3 and 4 wait while any standby has an adoption. Row 4
+//! also waits for a master that has not reported its tables' sizes, and its evening out waits for a missing
+//! server (`absence.rs`).
 //!
 //! # Invariants
 //! 1. Whenever a move is due and does not begin, operators can see the reason.

@@ -14,8 +14,8 @@ use super::progress::RecoveryProgress;
 use super::view::RecoveryView;
 use crate::limits::JOIN_TIMEOUT;
 
-/// Minimum size of a log for which a new leader waits for the claims of standbys. A smaller log is
-/// replayed in about the time of the wait.
+/// Minimum size of a log for which a new leader waits for the *claims* of standbys: their reports that they
+/// could take over. A smaller log is replayed in about the time of the wait.
 const MIN_BYTES_TO_AWAIT_STANDBY: u64 = 32 << 20;
 
 impl RecoveryView<'_> {

@@ -11,8 +11,10 @@
 //!  ended                     the crashed master's replicas still exist       the coordinators record the end
 //! ```
 //!
-//! Clients wait only in the first state. If the standby crashes in the second, its own digest names the 998
-//! segments, so its recovery replays both logs as one.
+//! All clients wait in the first state. In the second, an operation waits only if the copy that it needs does
+//! not fit, if its replica is damaged, or if it is a range query whose sorted index needs the copies. If the
+//! standby crashes in the second state, its own digest names the 998 segments, so its recovery replays both
+//! logs as one.
 //!
 //! During an adoption the master has two hash indexes: its own, and the follower's index of the replicas. Say
 //! that `x` is adopted at version 4:

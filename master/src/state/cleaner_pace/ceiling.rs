@@ -9,8 +9,8 @@
 //! 1. The ceiling only stops growth. If the garbage limit suddenly falls, as after a mass expiry, the ceiling
 //!    follows the log down as the cleaner shrinks it. So writers are not throttled for garbage that they did
 //!    not make.
-//! 2. The ceiling is lifted while the cleaner is stalled, whatever the cause. Otherwise writers would stop
-//!    although memory is free.
+//! 2. The ceiling is lifted once the cleaner has emptied no segment for [`STALL_TIMEOUT`] while writers were
+//!    throttled, whatever the cause. Otherwise writers would stop although memory is free.
 
 use std::time::Duration;
 

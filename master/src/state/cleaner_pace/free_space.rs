@@ -15,6 +15,7 @@
 //!  or four sealed survivors of five sources      5.5          2.5
 //! ```
 //!
+//! The cleaner's *reserve* is three further segments, of which it lends up to two while sources are leaving.
 //! The margin is normally the expected space. That value changes smoothly, and a slow sync does not lower it,
 //! so a slow sync does not make the cleaner copy more. But if the writable space is short, it becomes the
 //! margin, and the writers are throttled.

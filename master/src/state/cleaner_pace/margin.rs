@@ -1,13 +1,14 @@
 //! Turns a margin into the cleaner's share of time and the writers' rate.
 //!
 //! The *margin* is the number of bytes by which a log can still grow, and the cleaner tries to keep it at a
-//! *target*. As the margin falls to half of the target, the cleaner's share grows to its whole thread. Below
-//! that half, the margin is *short*, and the writers are throttled too. Say that the target is 8 MiB:
+//! *target*. As the margin falls, the cleaner's share grows in steps of the form 1/n, and is its whole thread
+//! below three quarters of the target. Below half of the target, the margin is *short*, and the writers are
+//! throttled too. Say that the target is 8 MiB:
 //!
 //! ```text
-//!  margin, MiB                  8     7     6     4     3     2     1    0.1
-//!  the cleaner's share          -   1/4   1/2   all   all   all   all   all
-//!  writers' limit, MiB/s        -     -     -     -    48    16   5.3   0.4
+//!  margin, MiB                  8     7     6     5     4     3     2     1    0.1
+//!  the cleaner's share          -   1/4   1/2   all   all   all   all   all   all
+//!  writers' limit, MiB/s        -     -     -     -     -    48    16   5.3   0.4
 //! ```
 //!
 //! This is a feedback loop, which needs no measurement of the write rate, the cost of cleaning or the speed
@@ -37,7 +38,7 @@ pub(crate) struct Margin {
 impl Margin {
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, target: 0 };
 
-    /// Whether the cleaner needs a whole thread, and writers are limited.
+    /// Whether writers are limited.
     pub(super) fn is_short(self) -> bool {
         self.bytes < self.target / 2
     }

@@ -27,7 +27,7 @@ const LIGHT_BYTES: u64 = 128 << 10;
 const LIGHT_PERIOD: Duration = Duration::from_millis(250);
 /// Writes are *heavy* from 20 MiB of work a second on. At that rate, cleaning takes much of the time of a
 /// master and its backups. The *work* of a write is its bytes plus `WORK_PER_MUTATION`, because the cost of a
-/// small object hardly depends on its size. So 17,000 writes of 100 bytes a second are heavy, and so are 160
+/// small object hardly depends on its size. So 18,000 writes of 100 bytes a second are heavy, and so are 160
 /// writes of 128 KiB.
 const HEAVY_WORK: u64 = 10 << 20;
 const HEAVY_PERIOD: Duration = Duration::from_millis(500);

@@ -7,7 +7,7 @@
 //!  entry        is live while
 //!  object       the index points at this very entry
 //!  tombstone    the segment of the removed object, its *victim*, is in the log
-//!  completion   its client may still retry the call
+//!  completion   its client may still retry the call, and would need this saved result
 //! ```
 //!
 //! An object that overwrote another also acts as the old version's tombstone: its field `replaces` names the

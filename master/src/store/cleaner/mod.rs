@@ -11,8 +11,9 @@
 //!  choose a source -> verify it -> relocate it in batches -> seal a full survivor
 //! ```
 //!
-//! Copying 6 MiB has gained 18. At three quarters live, the same gain would take 54 MiB of copies, which all
-//! go to the backups too. So waiting saves copies, but dead entries take RAM here and on each backup.
+//! Copying 6 MiB has gained 18: two segments, and the 2 MiB that are left in the survivor. At three quarters
+//! live, the same gain would take 54 MiB of copies, which all go to the backups too. So waiting saves copies,
+//! but dead entries take RAM here and on each backup, which keeps each replica in a *frame*.
 //!
 //! The method is from Rumble et al., FAST'14, section 3. That paper also compacts segments in the master's
 //! memory alone. This cleaner does not, because the replicas are in memory too, and would keep the dead
@@ -37,14 +38,18 @@
 //! segment's *score* is gain times age, divided by cost (`score` in `log/leaving.rs`).
 //!
 //! # How fast it runs, and when writers wait
-//! The *margin* is the number of bytes by which the log can still grow. As the margin falls below its target,
-//! the cleaner gets more of its thread's time. Below half of the target, the master also throttles the
-//! writers. Writers never clean. `state/cleaner_pace/mod.rs` has an example with numbers.
+//! The *margin* is the number of bytes by which the log can still grow before it reaches the end of the
+//! memory, or a *ceiling* a little above the dead bytes that the table above allows. So writers can be
+//! throttled while much memory is free. As the margin falls below its target, the cleaner gets more of its
+//! thread's time. Below half of the target, the master also throttles the writers. Writers never clean, and a
+//! write that finds no free segment gets `RetryLater`. `state/cleaner_pace/mod.rs` has an example with
+//! numbers.
 //!
 //! # When memory is freed
-//! An emptied source still takes memory, because a recovery would still replay it. The master first
-//! replicates the survivor, and then appends a digest (the list of the log's segments) without the source.
-//! When that digest is durable, the source *leaves* the log, and its memory is free.
+//! An emptied source still takes memory, because a recovery would still replay it. The master first waits
+//! until the survivor is on its backups' disks, and then appends a digest (the list of the log's segments)
+//! without the source. When the backups have that digest in memory, the source *leaves* the log, and its
+//! memory is free. Its replicas are freed when the digest is on their disks.
 //!
 //! # Files
 //! ```text

@@ -21,12 +21,11 @@ use ramkeep_wire::LogPosition;
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{self, Entry, object_len, tombstone_len};
 use ramkeep_wire::limits::MIN_KEY;
+use ramkeep_wire::limits::MOVE_RESERVE;
 use ramkeep_wire::order::{Estimate, LastReport};
 use ramkeep_wire::segment::VerifiedSegment;
 
 use super::winners::{Winner, Winners};
-use ramkeep_wire::limits::MOVE_RESERVE;
-
 use super::{Replay, calls};
 use crate::index;
 use crate::state::{MemoryNeed, ReplayError, charged_len};

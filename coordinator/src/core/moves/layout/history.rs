@@ -11,6 +11,7 @@
 //! - The table is kept, and the number, the total size or the total rate of the kept tables has changed. The best
 //!   master for a kept table depends on the other kept tables.
 //! - The servers, or a table's placement or eviction policy, have changed. All tables' history is then forgotten.
+//! - The leader changes, because the history is not replicated.
 
 use std::collections::BTreeMap;
 

@@ -16,8 +16,9 @@
 //! # Invariants
 //! 1. A move is planned only for a difference beyond a tolerance. So the present layout wins ties, and the
 //!    moves come to an end.
-//! 2. No range returns to a master that has given it away (`history.rs`). So the moves also end if a range holds
-//!    far more or fewer bytes than its width suggests.
+//! 2. Balancing returns no range to a master from which it has moved that range, until the table's history is
+//!    forgotten (`history.rs`). So the moves also end if a range holds far more or fewer bytes than its width
+//!    suggests.
 //! 3. The time for a plan is about linear in the number of tablets and masters.
 
 mod history;
