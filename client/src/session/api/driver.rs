@@ -8,7 +8,7 @@ use ramkeep_wire::{ClusterId, Micros, postcards};
 
 use super::ClientSession;
 use crate::session::cluster::ClusterUpdate;
-use crate::session::{CallId, Connect, OpenConnection, Target};
+use crate::session::{Connect, OpenConnection, Target};
 
 impl<L: Clone> ClientSession<L> {
     /// All connections that are up.
