@@ -188,8 +188,7 @@ impl ServerQueues {
             out.truncate(envelope_start);
             return false;
         }
-        // The silence counts from the first unanswered request. If each send restarted it, a busy client
-        // would never notice a dead server.
+        // Only the first unanswered request starts the silence, or a busy client would never notice a dead server.
         if was_idle && (known.in_flight > 0 || known.waits == count) {
             known.silent_since = now;
         }

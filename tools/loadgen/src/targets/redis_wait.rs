@@ -56,5 +56,5 @@ fn only_the_disks_of_replicas_confirm_a_synced_write() {
     let wait = RedisWait { replicas: 2, is_synced: true };
     let error = |counts: [i64; 2]| wait.error_in(&Reply::Array(counts.map(Reply::Integer).into()));
     assert_eq!(error([0, 2]), None);
-    assert!(error([1, 1]).unwrap().starts_with("only 1 replicas"));
+    assert!(error([1, 1]).unwrap().starts_with("only 1 replica confirmed"));
 }

@@ -260,7 +260,7 @@ fn a_backup_that_invents_heads_is_skipped_after_a_few() {
     let SearchOutcome::Stuck(UnknownEnd { why, missing: None, .. }) = bench.poll() else {
         panic!("it reads on, or reports a loss");
     };
-    assert!(why.contains("server 2 does not send"), "{why}");
+    assert!(why.contains("server 2 lists replicas that it does not send"), "{why}");
 }
 
 #[test]
