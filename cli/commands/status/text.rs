@@ -289,7 +289,7 @@ fn cleaning(status: &ClusterStatus, sum: &MasterStats) -> String {
     let frames = frames.filter_map(|server| Some(server.heartbeat.as_ref()?.backup?.used));
     let mut text = format!(
         "{} free or reserved, {} reclaimable; tombstones take {:.1} %, results {:.1} %; \
-         {} in use, {} at most\n\
+         {} in use, and {} if the masters were full\n\
          Cleaned {} so far, copying {:.2} bytes for each byte written; writers waited {} ms",
         Size(sum.free()),
         Size(sum.reclaimable()),

@@ -120,8 +120,10 @@ impl Gateway {
             ));
         }
         Some(format!(
-            "{missing} Start the missing coordinators with their directories. If the directories \
-             are lost, stop this coordinator and run `ramkeep coordinator rescue` on its directory"
+            "{missing} Check this machine's network first, because the other coordinators may be \
+             working without it. If they have stopped, start them with their directories. Only if the \
+             directories are lost, stop this coordinator and run `ramkeep coordinator rescue` on its \
+             directory"
         ))
     }
 

@@ -49,16 +49,24 @@ pub fn text(view: &ClusterView) -> String {
         HeadroomLimit::Disk => "disk space",
     };
     let lacks_servers = view.status.shortages.iter().any(|it| it.kind == ShortageKind::Backups);
-    let plans_for_loss = view.status.settings.replicas > 0 && !lacks_servers;
-    let text = match (bytes, plans_for_loss) {
-        (0, true) => format!("none, because the cluster has no spare {lacks} to ride out a loss"),
-        (0, false) => format!("none, because the cluster has no spare {lacks}"),
-        (_, true) => {
+    let has_copies = view.status.settings.replicas > 0;
+    match bytes {
+        // The figure still leaves room for a crashed master's data, so writes go on beyond it.
+        _ if lacks_servers => format!(
+            "{}, if the cluster keeps {lacks} free for a recovery; writes go on until it is full; to \
+             ride out a loss, it needs more servers",
+            if bytes == 0 { "none" } else { &amount }
+        ),
+        0 if has_copies => format!(
+            "none, because the cluster has no spare {lacks} to ride out a loss; writes go on until \
+             it is full"
+        ),
+        0 => format!("none, because the cluster has no spare {lacks}"),
+        _ if has_copies => {
             format!("{amount}; beyond that, the cluster would lack {lacks} to ride out a loss")
         }
-        (_, false) => format!("{amount}; beyond that, writes would lack {lacks}"),
-    };
-    if lacks_servers { text + "; to ride out a loss, the cluster needs more servers" } else { text }
+        _ => format!("{amount}; beyond that, writes would lack {lacks}"),
+    }
 }
 
 /// The leader sends no reason, so this derives one from the rest of its report.

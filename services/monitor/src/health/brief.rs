@@ -6,7 +6,7 @@
 //! dead server keeps its remedy:
 //!
 //! ```text
-//! processes   server 3 (10.0.0.3:7110) is down: start it, or another server in its place
+//! processes   server 3 (10.0.0.3:7110) is down: start it, or another server in its place; ...
 //! copies      effect: writes get at most 2 copies instead of 3
 //!             effect: 4 segments lack a copy
 //! room        effect: the cluster cannot lose another server

@@ -27,7 +27,8 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         } else if drain_suffices {
             format!("start it, or run `ramkeep drain {id}` if it is gone for good")
         } else {
-            "start it, or another server in its place".to_owned()
+            "start it, or another server in its place; if it still runs, repair its network"
+                .to_owned()
         }
     };
     for id in BTreeSet::from_iter(dead.chain(absent).chain(also_absent)) {

@@ -130,7 +130,10 @@ fn a_master_that_only_reads_names_the_minimum_that_would_let_it_write() {
 #[test]
 fn a_dead_server_is_named_and_a_drain_is_advised_only_if_that_makes_the_cluster_whole() {
     let degraded = told(&cluster("aax", 1), HealthCheck::Processes);
-    assert_eq!(degraded, "server 3 (s3) is down: start it, or another server in its place");
+    assert_eq!(
+        degraded,
+        "server 3 (s3) is down: start it, or another server in its place; if it still runs, repair its network"
+    );
 
     let mut view = cluster("aaax", 2);
     let missing = |view: &ClusterView| evaluate(&Evidence::of_view(view, &[])).missing();
@@ -153,7 +156,12 @@ fn the_doctor_gives_a_remedy_only_for_the_dead_server() {
     view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
     (0..2).for_each(|at| heartbeat(&mut view.status, at).master = lacking(1));
     let [processes, copies, room] = brief(&view);
-    assert_eq!(processes, ["server 3 (s3) is down: start it, or another server in its place"]);
+    assert_eq!(
+        processes,
+        [
+            "server 3 (s3) is down: start it, or another server in its place; if it still runs, repair its network"
+        ]
+    );
     let degraded = "effect: writes get at most 2 copies instead of 3";
     assert_eq!(copies[..2], [degraded, "effect: 2 segments lack a copy"]);
     assert_eq!(room[0], "effect: the cluster cannot lose another server");
@@ -177,8 +185,11 @@ fn a_headroom_that_is_zero_or_unknown_has_a_reason() {
         Some(Headroom { bytes: 0, objects: Some(0), memory: 0, limit, bytes_until_full: 1 });
     assert_eq!(
         headroom::text(&view),
-        "none, because the cluster has no spare memory to ride out a loss"
+        "none, because the cluster has no spare memory to ride out a loss; writes go on until it is full"
     );
+    view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
+    let degraded = headroom::text(&view);
+    assert!(degraded.contains("writes go on") && degraded.ends_with("more servers"), "{degraded}");
 }
 
 #[test]
