@@ -421,7 +421,7 @@ fn cited_rules(text: &str) -> Vec<&str> {
             }
             _ => {
                 is_in_list =
-                    matches!(word.trim_start_matches('('), "rule" | "rules" | "Rule" | "Rules")
+                    matches!(word.trim_start_matches('('), "rule" | "rules" | "Rule" | "Rules");
             }
         }
     }

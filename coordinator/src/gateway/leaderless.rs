@@ -120,10 +120,8 @@ impl Gateway {
             ));
         }
         Some(format!(
-            "{missing} Check this machine's network first, because the other coordinators may be \
-             working without it. If they have stopped, start them with their directories. Only if the \
-             directories are lost, stop this coordinator and run `ramkeep coordinator rescue` on its \
-             directory"
+            "{missing} Repair the network to them, or start them. Only if their directories are lost, \
+             stop this coordinator and run `ramkeep coordinator rescue`"
         ))
     }
 
