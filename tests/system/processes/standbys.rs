@@ -117,6 +117,15 @@ impl Prepared {
         assert_eq!(status["adoptions"][0]["standby"], standby, "{status}");
         (roomy, status)
     }
+
+    /// Waits until the standby has passed its data on, and then until the cluster is whole with five servers.
+    /// A whole cluster has room for a further crash. The three small masters have none, so this adds a spare one.
+    fn until_whole_with_spare(&self) -> (Apart, Value) {
+        self.status_when("the adoption has ended", |status| status["adoptions"] == json!([]));
+        let data = self.directory.path().join("spare");
+        let spare = add_server(&self.cluster, &data, "--no-backup --memory 128MiB --poll never");
+        (spare, self.cluster.up.until_whole(5).unwrap())
+    }
 }
 
 impl Drop for Prepared {
@@ -178,7 +187,7 @@ async fn a_standby_that_lacks_memory_serves_and_passes_data_on_although_balancin
     prepared.assert_all_is_there().await;
 
     send(roomy.member.pid, Signal::CONT);
-    let status = prepared.cluster.up.until_whole(4).unwrap();
+    let (_spare, status) = prepared.until_whole_with_spare();
     assert!(status["adoptions"] == json!([]) && status["balance"]["balancing"] == false);
     assert!(status["servers"][4]["memory"]["objects"].as_u64() > Some(0), "{status}");
     prepared.assert_all_is_there().await;
@@ -192,10 +201,7 @@ async fn a_standby_that_is_killed_before_it_has_copied_loses_nothing() {
     prepared.server(status["adoptions"][0]["standby"].as_u64().unwrap()).kill();
     send(roomy.member.pid, Signal::CONT);
     prepared.assert_all_is_there().await;
-    // A whole cluster has room for a further crash, and the three small masters have none.
-    let data = prepared.directory.path().join("spare");
-    let _spare = add_server(&prepared.cluster, &data, "--no-backup --memory 128MiB --poll never");
-    let status = prepared.cluster.up.until_whole(5).unwrap();
+    let (_spare, status) = prepared.until_whole_with_spare();
     assert!(status["adoptions"] == json!([]) && status["losses"] == json!([]), "{status}");
     prepared.assert_all_is_there().await;
 }
@@ -234,7 +240,7 @@ async fn a_standby_whose_adopted_pages_become_zeros_fetches_other_replicas() {
     prepared.assert_all_is_there().await;
     assert!(prepared.log().contains("an adopted replica is damaged"));
     send(roomy.member.pid, Signal::CONT);
-    let status = prepared.cluster.up.until_whole(4).unwrap();
+    let (_spare, status) = prepared.until_whole_with_spare();
     assert!(status["adoptions"] == json!([]) && status["losses"] == json!([]), "{status}");
     prepared.assert_all_is_there().await;
 }
