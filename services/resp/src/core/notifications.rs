@@ -49,7 +49,7 @@ const ALL_EVENTS: u8 = 0b111;
 const UNSENT_LETTERS: &[u8] = b"$lshztdnm";
 
 /// The value of `notify-keyspace-events`, without the letters that have no effect. It has one bit for each of
-/// [`LETTERS`].
+/// `LETTERS`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventClasses(u8);
 
