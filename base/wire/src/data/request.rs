@@ -49,7 +49,7 @@ pub enum Op {
     /// live is set only if the counter has none.
     Increment = 4,
     /// A page of a table: the key is empty, the value a [`ScanCursor`](super::ScanCursor).
-    /// [`ScanBounds`] may stand before the cursor.
+    /// [`ScanBounds`](super::ScanBounds) may stand before the cursor.
     Scan = 5,
     /// Set the time to live of a key's object. An item without one removes the deadline.
     Expire = 6,
