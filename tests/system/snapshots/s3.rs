@@ -105,6 +105,8 @@ mod seaweed {
         let source = cluster(2, 1);
         let target = cluster(1, 0);
         fill_sample(&source);
+        // Otherwise the table would spread by itself between the snapshots, and the later ones would copy the moved half.
+        source.create_spread_table("large");
         let table = fill(&source, "large", 200);
         let run = |cluster, line| weed.run(cluster, "secret", line);
 
