@@ -98,8 +98,8 @@ pub(crate) fn run() -> BenchResult<()> {
 
     let cases = [
         ("none", None),
-        ("100, of other keys", Some("idle")),
-        ("100, one for each write", Some(BUSY)),
+        ("100, and no write matches", Some("idle")),
+        ("100, and each write matches one", Some(BUSY)),
     ];
     let all = in_turns(ROUNDS, &cases, |(_, folder)| {
         with_table(*folder, &|written, _| Ok(vec![writing.block_on(write_all(written))?]))

@@ -149,7 +149,7 @@ pub(super) fn utilization(rows: &[RowRuns], stores: &[Contender]) {
     let rate = |row: &RowRuns, store| row.median(store, "/fastest/throughput_per_s");
     let size = |row: &RowRuns| figure(&row.runs[0], "/fastest/settings/value_size/max");
     let paces = ["lower", "higher"];
-    let tails = each(&paces, |pace| format!("{pace} rate, op/s | p99, ms | p99.9, ms"));
+    let tails = each(&paces, |pace| format!("{pace} rate, op/s | its p99, ms | its p99.9, ms"));
     let head = format!("data | store | keys | full rate, op/s | ratio | {tails}");
     by_store(&head, rows.iter(), stores, |row, store| {
         let first = rows.iter().find(|other| size(other) == size(row)).unwrap_or(row);
@@ -162,7 +162,7 @@ pub(super) fn utilization(rows: &[RowRuns], stores: &[Contender]) {
         let ratio = cell(rate(row, store) / rate(first, store), 2);
         format!("{keys} | {} | {ratio} | {tails}", short(rate(row, store)))
     });
-    let cleaning = |pace| format!("{pace}: bytes copied per byte | lost, ms | waits");
+    let cleaning = |pace| format!("{pace}: bytes copied per byte | waited, ms | waits");
     let head =
         format!("data | store | full, % | {}", each(&["full rate", "fixed rates"], cleaning));
     by_store(&head, rows.iter(), stores, |row, store| {
