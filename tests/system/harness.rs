@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ramkeep_client::blocking::BlockingClient;
@@ -17,6 +18,9 @@ use serde_json::Value;
 
 /// Bytes that a master has in these tests.
 pub(crate) const MEMORY: u64 = 64 << 20;
+/// The timeout for a series of moves. Beside other tests, an unoptimised master takes 10 s to move 10,000 objects.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(120);
+const MOVES_POLL_DELAY: Duration = Duration::from_millis(100);
 
 /// The binary under test.
 pub(crate) fn binary() -> Binary {
@@ -220,6 +224,24 @@ impl Cluster {
         let mut servers = self.of_role("server");
         servers.retain(|server| ids.contains(&Value::from(server.id)));
         servers
+    }
+
+    /// Waits until the report of `balance status` meets the condition, and returns that report.
+    pub(crate) fn await_balance(&self, mut condition: impl FnMut(&Value) -> bool) -> Value {
+        let begin = Instant::now();
+        loop {
+            let report = self.json(&["balance", "status"]);
+            if condition(&report) {
+                return report;
+            }
+            assert!(begin.elapsed() < MOVES_TIMEOUT, "waited {MOVES_TIMEOUT:?}: {report:#}");
+            std::thread::sleep(MOVES_POLL_DELAY);
+        }
+    }
+
+    /// Waits until no move is open or due, and returns the report of `balance status`.
+    pub(crate) fn await_even(&self) -> Value {
+        self.await_balance(|report| report["even"] == true)
     }
 
     /// Sends a signal to `up` itself and waits for its end.

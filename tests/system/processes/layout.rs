@@ -47,11 +47,7 @@ fn kept_counts(cluster: &Cluster) -> Vec<usize> {
 
 /// Waits until the masters are even, and returns the id of the last move.
 fn until_even(cluster: &Cluster) -> u64 {
-    let mut status = Value::Null;
-    await_that("the masters are even", || {
-        status = cluster.json(&["balance", "status"]);
-        status["even"] == true
-    });
+    let status = cluster.await_even();
     status["moves"].as_array().unwrap().last().map_or(0, |last| last["id"].as_u64().unwrap())
 }
 
@@ -211,5 +207,6 @@ fn a_loader_goes_on_while_the_coordinators_hang_in_a_spread() {
     suspend(coordinator);
     fill(&table, 160_000, 50);
     send(coordinator, Signal::CONT);
-    await_that("the table is spread", || cluster.listed_table("t")["placement"] == "spread");
+    cluster.await_even();
+    assert_eq!(cluster.listed_table("t")["placement"], "spread");
 }

@@ -102,11 +102,10 @@ fn masters(status: &Value) -> impl Iterator<Item = &Value> {
     status["servers"].as_array().unwrap().iter().filter(|server| server["memory"].is_object())
 }
 
-/// Waits until the leader has heard of `count` objects, and returns its status.
+/// Waits until no move can run and the leader has heard of `count` objects, and returns its status.
 fn status_with(cluster: &Cluster, count: usize) -> Value {
     let mut status = Value::Null;
-    await_that("the leader has heard of all objects", || {
-        let moves = cluster.json(&["balance", "status"]);
+    cluster.await_balance(|moves| {
         status = cluster.json(&["status"]);
         let rests = moves["even"] == true || moves["obstacle"].is_string();
         rests && status["memory"]["objects"] == count
@@ -188,7 +187,7 @@ fn takes_its_headroom(
     assert_eq!(empty.1["headroom"]["objects"], Value::Null);
     let sampled = add(sample);
     add(figure(&sampled.1, "objects") / 2);
-    await_that("the masters are even", || cluster.json(&["balance", "status"])["even"] == true);
+    cluster.await_even();
     let half = add(0);
     let step = figure(&half.1, "objects").div_ceil(20);
     let mut last = add(17 * step);
@@ -292,7 +291,7 @@ fn a_master_that_is_too_small_for_a_part_holds_up_no_spread() {
     let _joined = ["fifth", "sixth"].map(|name| join(name, "--memory 64MiB"));
     shape.write(&table, STEP..3 * STEP);
 
-    await_that("the masters are even", || cluster.json(&["balance", "status"])["even"] == true);
+    cluster.await_even();
     let listed = cluster.listed_table("t");
     assert_eq!(listed["placement"], "spread", "{listed}");
     assert_eq!(listed["servers"].as_array().unwrap().len(), 5, "{listed}");
