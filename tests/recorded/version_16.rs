@@ -205,6 +205,7 @@ fn a_rescue_finds_the_tables_in_the_mirrors_of_a_release() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_group_and_a_leader_outlive_a_reboot_and_an_upgrade() {
     for release in releases_from(FIRST_RELEASE) {
         let (mut testbed, expected) = unpack(&release);

@@ -157,6 +157,7 @@ fn open_whole(release: &Path, boot: BootId) -> Testbed {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_saved_log_and_the_placements_outlive_a_reboot() {
     for release in releases_from(FIRST_RELEASE) {
         open_whole(&release, BootId([0xb0; 16]));

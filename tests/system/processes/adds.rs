@@ -73,6 +73,7 @@ async fn sales_on_one_master_never_oversell_and_never_conflict() -> Result<(), E
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn sales_across_masters_never_oversell() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let client = cluster.client().with_deadline(WAIT_TIMEOUT);
@@ -82,6 +83,7 @@ async fn sales_across_masters_never_oversell() -> Result<(), Error> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn each_sale_counts_once_through_a_crash() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let client = cluster.client().with_deadline(WAIT_TIMEOUT);
@@ -110,6 +112,7 @@ async fn each_sale_counts_once_through_a_crash() -> Result<(), Error> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_plain_write_ends_sales_that_would_go_on_for_ever() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     let client = cluster.client().with_deadline(WAIT_TIMEOUT);

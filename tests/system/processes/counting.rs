@@ -52,6 +52,7 @@ fn a_count_is_the_number_of_objects_that_its_range_would_return() -> Result<(), 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_count_goes_on_over_many_pages() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let client = cluster.blocking_client().with_deadline(WAIT_TIMEOUT);

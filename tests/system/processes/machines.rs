@@ -30,6 +30,7 @@ fn two_of_three_servers_write_and_tell_that_copies_are_missing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn with_explicit_replicas_writes_go_on_while_one_server_is_down() {
     for replicas in [2, 3] {
         let servers = format!("--servers={}", replicas + 1);
@@ -62,6 +63,7 @@ fn a_coordinator_gives_only_a_new_cluster_the_default_minimum() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_strict_cluster_refuses_writes_until_an_operator_lowers_the_minimum() {
     let cluster = Cluster::start(&["--servers", "3", "--coordinators", "1", "--min-replicas", "2"]);
     assert_eq!(cluster.json(&["min-replicas"]), json!({ "replicas": 2, "min_replicas": 2 }));

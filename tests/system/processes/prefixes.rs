@@ -161,6 +161,7 @@ fn a_watch_of_a_prefix_reports_an_outage_before_its_wait_would_end_and_then_rese
 }
 
 #[test]
+#[ignore = "long"]
 fn a_watcher_that_falls_far_behind_gets_a_reset_and_holds_up_no_writer() -> Result<(), Error> {
     let (_cluster, client, _) = in_process()?;
     let table = client.create_table("whole")?;

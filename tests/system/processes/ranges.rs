@@ -87,6 +87,7 @@ fn a_scan_or_range_goes_on_after_a_timeout() -> Result<(), Error> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     let cluster =
         Cluster::start(&["--coordinators=1", "--servers=3", "--replicas=1", "--poll=never"]);

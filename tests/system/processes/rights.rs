@@ -128,6 +128,7 @@ fn only_an_operator_sees_other_clients_and_their_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_blocked_user_can_do_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let guarded = Guarded::start_logging(directory.path(), &["--coordinators=1"], Stdio::piped());

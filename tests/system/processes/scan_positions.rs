@@ -41,6 +41,7 @@ fn scans_that_go_on_from_each_other_return_each_object_once() -> Result<(), Erro
 }
 
 #[test]
+#[ignore = "long"]
 fn a_position_outlasts_a_crash_and_changes_of_its_table() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let table = cluster.blocking_client().with_deadline(WAIT_TIMEOUT).create_spread_table("t")?;

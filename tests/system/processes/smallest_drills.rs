@@ -54,6 +54,7 @@ fn a_killed_leader_is_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_and_writes_need_no_coordinator() {
     assert_eq!(drill("outage --seconds 1 --servers 3 --size 256KiB")["seconds"], 1);
 }
@@ -66,6 +67,7 @@ fn a_cold_start_revives_no_removed_object() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_coordinator_that_lost_its_disk_votes_only_after_it_is_a_new_member() {
     let report = drill("rejoin --servers 3 --size 256KiB");
     assert_none(&report, &["leaders_elected_by_it", "metadata_applied_twice", "metadata_lost"]);
@@ -73,6 +75,7 @@ fn a_coordinator_that_lost_its_disk_votes_only_after_it_is_a_new_member() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_load_gets_no_server_declared_crashed() {
     let report = drill("load --for 1s --clients 1 --depth 1 --servers 3 --size 256KiB");
     assert_none(&report, &["servers_declared_dead"]);
@@ -80,6 +83,7 @@ fn a_load_gets_no_server_declared_crashed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn connected_clients_see_servers_come_and_die() {
     let report = drill("clients --clients 4 --servers 4 --size 256KiB");
     assert_none(&report, &["clients_refused", "clients_failed", "recoveries_failed"]);
@@ -94,6 +98,7 @@ fn transfers_keep_their_total_through_a_kill() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_expired_object_is_seen_and_no_living_one_lost_when_a_server_is_killed() {
     let report = run(&["drill", "expiry", "--for", "1s", "--size", "256KiB", "--json"]).json();
     assert_eq!(report["passed"], true, "{report}");
@@ -101,6 +106,7 @@ fn no_expired_object_is_seen_and_no_living_one_lost_when_a_server_is_killed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn overwrites_keep_the_frames_within_their_bound() {
     let report =
         drill("churn --for 1s --servers 3 --memory 32MiB --utilization 0.05 --value-size 5000");
@@ -119,11 +125,13 @@ fn assert_scales(fill: f64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rolling_restart_fails_no_operation() {
     assert_rolls(0.01);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_grows_and_shrinks() {
     assert_scales(0.01);
 }

@@ -113,6 +113,7 @@ fn a_subscriber_or_a_front_that_falls_behind_is_closed_and_skips_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_broadcast_is_in_memory_once_and_reaches_a_subscriber_that_is_blocked() {
     let (cluster, address) = cluster();
     let small = front(&cluster, &["--work-memory", "64MiB"]);

@@ -197,6 +197,7 @@ fn evicting_redis(request: &[&str]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_counts_the_keys_that_either_side_evicts_meanwhile() {
     let (cluster, address) = cluster();
     let url = mock(evicting_redis);

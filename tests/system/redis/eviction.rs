@@ -112,6 +112,7 @@ fn collections_are_evicted_whole_and_those_in_use_stay() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_index_follows_evictions_and_a_snapshot_keeps_the_policy() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

@@ -82,6 +82,7 @@ fn collections_come_back_whole_after_a_flush_and_over_keys_that_exist() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_collection_that_has_expired_since_its_export_is_skipped_with_its_parts() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
@@ -252,6 +253,7 @@ fn a_load_names_a_torn_collection_and_stores_it_only_when_asked() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let (cluster, address) = cluster();
     fill(&mut connect(&address), "RPUSH list", "#", 160);

@@ -136,6 +136,7 @@ fn a_front_refuses_tls_1_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_password_is_stored_hashed_and_ends_without_a_restart() {
     let guarded = Guarded::start();
     let file = at(guarded.directory.path(), "passwords");

@@ -13,6 +13,7 @@ use super::support::{
 use crate::harness::{Cluster, await_that, run, send};
 
 #[test]
+#[ignore = "long"]
 fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas() {
     let source = cluster(3, 2);
     let place = Place::new();

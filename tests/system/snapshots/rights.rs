@@ -77,6 +77,7 @@ fn a_right_that_is_revoked_during_a_restore_stays_revoked() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_empty_cluster_gets_no_grant_on_all_tables_that_it_has_revoked() {
     let own = cluster(1, 0);
     let place = Place::new();

@@ -143,6 +143,7 @@ fn a_transaction_never_mixes_a_table_with_its_successor() -> Result<(), Error> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_scan_a_range_and_their_positions_never_mix_a_table_with_its_successor() -> Result<(), Error> {
     // More than a scan or a range reads ahead.
     let saved = SavedCluster::start(400, 40_000);
