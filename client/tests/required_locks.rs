@@ -1,6 +1,6 @@
 //! Many transactions that require the same lock.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 use ramkeep_client::{Client, Error, LockGuard, Table};
@@ -105,18 +105,24 @@ async fn increments_of_shared_keys_count_once_through_a_crash_and_the_loss_of_a_
 #[ignore = "slow"]
 async fn a_large_commit_and_the_renewals_of_its_lock_do_not_starve_each_other() -> Result<(), Error>
 {
+    const KEYS: u32 = 60_000;
     let cluster = Cluster::builder().memory(256 << 20).start().await?;
     // Unoptimised servers pause for seconds if they move a table in the middle of such a commit.
     cluster.client().keep_together("t", true).await?;
     let (client, table) = open(&cluster).await;
-    let guard = table.lock("the lock", Duration::from_secs(5)).await?;
+    // The time to live follows the machine's speed: the commit outlasts it, but the commit's last step does not.
+    let mut unguarded = client.transaction();
+    (KEYS..2 * KEYS).for_each(|key| unguarded.write(&table, key.to_string(), ""));
+    let begin = Instant::now();
+    unguarded.commit().await?;
+    let guard = table.lock("the lock", begin.elapsed() * 3 / 4).await?;
     let writing = client.transact(async |tx| {
         tx.require_lock(&guard);
-        (0..60_000).for_each(|key| tx.write(&table, key.to_string(), ""));
+        (0..KEYS).for_each(|key| tx.write(&table, key.to_string(), ""));
         Ok::<_, Error>(())
     });
     writing.await?;
-    assert!(table.read("59999").await?.is_some());
+    assert!(table.read((KEYS - 1).to_string()).await?.is_some());
 
     let mut late = client.transaction();
     late.require_lock(&guard);
