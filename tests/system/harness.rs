@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_client::blocking::BlockingClient;
 pub(crate) use ramkeep_cluster::blocking::is_gone;
-use ramkeep_cluster::blocking::{self, Supervised, WAIT_TIMEOUT, eventually, relay_log};
+use ramkeep_cluster::blocking::{
+    self, Supervised, WAIT_TIMEOUT, eventually, eventually_within, relay_log,
+};
 use ramkeep_cluster::{Announcement, Binary, Up};
 use ramkeep_rpc::{Identity, Link, PollMode};
 use ramkeep_wire::hello::Refusal;
@@ -20,7 +22,6 @@ use serde_json::Value;
 pub(crate) const MEMORY: u64 = 64 << 20;
 /// The timeout for a series of moves. Beside other tests, an unoptimised master takes 10 s to move 10,000 objects.
 const MOVES_TIMEOUT: Duration = Duration::from_secs(120);
-const MOVES_POLL_DELAY: Duration = Duration::from_millis(100);
 
 /// The binary under test.
 pub(crate) fn binary() -> Binary {
@@ -226,22 +227,19 @@ impl Cluster {
         servers
     }
 
-    /// Waits until the report of `balance status` meets the condition, and returns that report.
-    pub(crate) fn await_balance(&self, mut condition: impl FnMut(&Value) -> bool) -> Value {
-        let begin = Instant::now();
-        loop {
-            let report = self.json(&["balance", "status"]);
-            if condition(&report) {
-                return report;
-            }
-            assert!(begin.elapsed() < MOVES_TIMEOUT, "waited {MOVES_TIMEOUT:?}: {report:#}");
-            std::thread::sleep(MOVES_POLL_DELAY);
-        }
+    /// Waits until the report of `balance status` meets the condition, which may take a series of moves.
+    pub(crate) fn await_balance(&self, mut condition: impl FnMut(&Value) -> bool) {
+        let mut report = Value::Null;
+        let waited = eventually_within(MOVES_TIMEOUT, "the moves end", || {
+            report = self.json(&["balance", "status"]);
+            condition(&report).then_some(())
+        });
+        waited.unwrap_or_else(|error| panic!("{error}: {report:#}"));
     }
 
-    /// Waits until no move is open or due, and returns the report of `balance status`.
-    pub(crate) fn await_even(&self) -> Value {
-        self.await_balance(|report| report["even"] == true)
+    /// Waits until no move is open or due.
+    pub(crate) fn await_even(&self) {
+        self.await_balance(|report| report["even"] == true);
     }
 
     /// Sends a signal to `up` itself and waits for its end.

@@ -26,15 +26,24 @@ const MAX_POLL_DELAY: Duration = Duration::from_millis(250);
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(100);
 
 /// Calls `poll` until it returns a value, for at most [`WAIT_TIMEOUT`]. The error names `what`.
-pub fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T, ClusterError> {
+pub fn eventually<T>(what: &str, poll: impl FnMut() -> Option<T>) -> Result<T, ClusterError> {
+    eventually_within(WAIT_TIMEOUT, what, poll)
+}
+
+/// Like [`eventually`], for work that may take longer than a single event.
+pub fn eventually_within<T>(
+    timeout: Duration,
+    what: &str,
+    mut poll: impl FnMut() -> Option<T>,
+) -> Result<T, ClusterError> {
     let begin = Instant::now();
     loop {
         let polled_at = Instant::now();
         if let Some(answer) = poll() {
             return Ok(answer);
         }
-        if begin.elapsed() > WAIT_TIMEOUT {
-            return Err(ClusterError::new(format!("waited {WAIT_TIMEOUT:?} for: {what}")));
+        if begin.elapsed() > timeout {
+            return Err(ClusterError::new(format!("waited {timeout:?} for: {what}")));
         }
         // A check that starts a process is costly, and must leave the CPU to what it waits for.
         std::thread::sleep((polled_at.elapsed() * 3).clamp(MIN_POLL_DELAY, MAX_POLL_DELAY));

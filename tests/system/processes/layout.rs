@@ -47,7 +47,11 @@ fn kept_counts(cluster: &Cluster) -> Vec<usize> {
 
 /// Waits until the masters are even, and returns the id of the last move.
 fn until_even(cluster: &Cluster) -> u64 {
-    let status = cluster.await_even();
+    let mut status = Value::Null;
+    await_that("the masters are even", || {
+        status = cluster.json(&["balance", "status"]);
+        status["even"] == true
+    });
     status["moves"].as_array().unwrap().last().map_or(0, |last| last["id"].as_u64().unwrap())
 }
 

@@ -164,7 +164,7 @@ fn balancing_does_not_undo_the_move_of_an_operator() {
     let other = cluster.owners_of("t")[0].id % 3 + 1;
     cluster.json(&["move", "t", "--range", "0-7", "--to", &other.to_string()]);
     // A cluster is not even while it has a table to gather.
-    cluster.await_even();
+    await_that("no move is due", || cluster.json(&["balance", "status"])["even"] == true);
     assert_placed(&cluster, "t", "spread", "moved", 2);
     assert_has(&table, 0..BATCH, nested_document, 0);
 }
