@@ -37,12 +37,12 @@ mod version_17;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The commits of 0.1.0 to 0.1.6, which name their folders.
-const RELEASES: [&str; 7] =
-    ["d219275", "0debb9e4", "e4e134cc", "f5169a81", "d43c553b", "4d98b8e7", "58ddfbfe"];
+/// The commits of 0.1.0 to 0.1.7, which name their folders.
+const RELEASES: [&str; 8] =
+    ["d219275", "0debb9e4", "e4e134cc", "f5169a81", "d43c553b", "4d98b8e7", "58ddfbfe", "8f24e671"];
 /// The releases without the clusters of `second_history.rs` and `degraded.rs`, which take megabytes.
 /// 0.1.0 lacks their features, and the others have their new formats in `version_16.rs` and `version_17.rs`.
-const SMALL_RELEASES: [&str; 4] = ["d219275", "d43c553b", "4d98b8e7", "58ddfbfe"];
+const SMALL_RELEASES: [&str; 5] = ["d219275", "d43c553b", "4d98b8e7", "58ddfbfe", "8f24e671"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")

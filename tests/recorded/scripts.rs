@@ -33,6 +33,7 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("probation and retired servers", probation_and_retired_servers),
     ("tables on one master", tables_on_one_master),
     ("sizes of masters", sizes_of_masters),
+    ("predecessors", predecessors),
 ];
 
 #[derive(Default)]
@@ -509,4 +510,18 @@ fn sizes_of_masters(script: &mut Script) {
     let size = |id: u64, bytes: u64| (ServerId(id), Estimate { bytes, objects: bytes / 100 });
     script.must(Command::RecordSizes(vec![size(1, 3 << 20), size(2, 5 << 30), size(99, 1)]));
     script.must(Command::RecordSizes(vec![size(1, 9 << 20), size(3, 0)]));
+}
+
+/// One table is replaced more often than its predecessors are remembered. Another is replaced, and then dropped.
+fn predecessors(script: &mut Script) {
+    script.server(1);
+    script.raise_to(ProtocolVersion(19));
+    (1..=1_030).for_each(|number| script.must(create(number)));
+    let mut replace = |name: &str, old: u32, successor: u32| {
+        script.must(Command::ReplaceTables(vec![(TableId(successor), name.to_owned())]));
+        script.must(Command::TablesDropped { owner: ServerId(1), tables: vec![TableId(old)] });
+    };
+    replace("t1", 1, 2);
+    (3..1_030).for_each(|old| replace("t3", old, old + 1));
+    script.must(Command::DropTable { name: "t1".to_owned(), by: Principal::default() });
 }

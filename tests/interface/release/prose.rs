@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ramkeep_client::{
-    Builder, Bytes, Client, Error, NewObject, NewValue, Object, PollMode, RangePosition, Reject,
-    Scan, Table, limits,
+    Builder, Bytes, Change, Client, Error, NewObject, NewValue, Object, PollMode, RangePosition,
+    Reject, Scan, Table, limits,
 };
-use ramkeep_testkit::Cluster;
+use ramkeep_testkit::{Cluster, Fault};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -18,12 +18,17 @@ pub(crate) async fn run() -> Result<(), Error> {
     let client = builder.connections(2).poll_mode(PollMode::Never).connect().await?;
     let _ = Builder::default().key_file("ramkeep.key");
 
+    let outage: Fault = cluster.begin_outage();
+    drop(outage);
+    cluster.advance_clock(HOUR).await?;
+
     // Any task may use a client, so its futures must be `Send`.
     let task = tokio::spawn(async move {
         client.keep_together("together", true).await?;
         let table = client.create_spread_table("spread").await?;
         single_keys(&table).await?;
         batches(&table).await?;
+        prefixes(&table).await?;
         one_attempt(&client, &table).await?;
         ranges(&client.create_ordered_table("ordered").await?).await?;
         locks_and_groups(&table).await?;
@@ -61,6 +66,18 @@ async fn batches(table: &Table) -> Result<(), Error> {
     Ok(())
 }
 
+async fn prefixes(table: &Table) -> Result<(), Error> {
+    let mut changes = table.watch_prefix("stock/");
+    assert_eq!(changes.next().await.unwrap()?, Change::Reset);
+    table.increment_within("stock/tea", 1, 0..).await?;
+    let change = changes.next().await.unwrap()?;
+    assert!(matches!(change, Change::Written(_) | Change::Reset), "{change:?}");
+    table.remove("stock/tea").await?;
+    let change = changes.next().await.unwrap()?;
+    assert!(matches!(change, Change::Removed(_) | Change::Reset), "{change:?}");
+    Ok(())
+}
+
 async fn one_attempt(client: &Client, table: &Table) -> Result<(), Error> {
     let mut attempt = client.with_fast_commits(true).transaction();
     attempt.multi_read(table, &["a"]).await?;
@@ -78,6 +95,7 @@ async fn ranges(table: &Table) -> Result<(), Error> {
     assert_eq!(delays.watch("a1").next().await.unwrap()?.unwrap().value, late);
     assert_eq!(delays.scan().next().await.unwrap()?.1.value, late);
 
+    assert_eq!(table.range("a".."b").count_objects().await?, 2);
     let mut page = delays.entries(table.range("a".."b").limit(1));
     page.next().await.unwrap()?;
     let position: RangePosition = page.position().unwrap().to_string().parse()?;
@@ -115,6 +133,9 @@ const _: fn(Error) -> bool = |error| {
             | Error::Forked
             | Error::LockLost
             | Error::IsACounter
+            | Error::InvalidPosition
+            | Error::LimitReached(_)
+            | Error::NeedsUpgrade { .. }
             | Error::TableNotFound
             | Error::UnknownTable(_)
     )

@@ -28,6 +28,7 @@ async fn with_a_runtime() -> Result<(), Error> {
     times_to_live(&flights).await?;
     batches(&client.create_table("batches").await?).await?;
     transactions(&client).await?;
+    hot_counters(&client, &flights).await?;
     ranges(&client).await?;
     typed_values(&client).await?;
     waiting(&client, &flights).await?;
@@ -105,6 +106,22 @@ async fn transactions(client: &Client) -> Result<(), Error> {
 
     assert!(is_paid);
     assert_eq!(accounts.increment("bob", 0).await?, 30);
+    Ok(())
+}
+
+async fn hot_counters(client: &Client, flights: &Table) -> Result<(), Error> {
+    let sale = client.transact(async |tx| {
+        tx.add_within(flights, "free seats", -1, 0..);
+        tx.write(flights, "booking/17", "Ada");
+        Ok(())
+    });
+    match sale.await {
+        Ok(()) => println!("booked"),
+        Err(Error::OutOfBounds { key, .. }) => println!("no {key:?} are left"),
+        Err(error) => return Err(error),
+    }
+
+    assert_eq!(flights.multi_read(&["free seats", "booking/17"]).await?, [None, None]);
     Ok(())
 }
 
@@ -219,6 +236,18 @@ async fn a_flight_survives_a_crash() -> Result<(), Error> {
     let flights = cluster.client().create_table("flights").await?;
     flights.write("LH400", "on time").await?;
     cluster.crash_server().await?;
+    assert!(flights.read("LH400").await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_write_is_applied_although_its_reply_is_lost() -> Result<(), Error> {
+    let cluster = ramkeep_testkit::Cluster::start().await?;
+    let flights = cluster.client().create_table("flights").await?;
+    let fault = cluster.lose_replies();
+    let written = flights.with_deadline(Duration::from_secs(1)).write("LH400", "late").await;
+    drop(fault);
+    assert_eq!(written, Err(Error::Timeout { maybe_applied: true }));
     assert!(flights.read("LH400").await?.is_some());
     Ok(())
 }
