@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::commit::Commit;
-use ramkeep_wire::data::{Addition, Attributes, Item, Op, ReadDates, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, Item, Op, ReadDates, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::transaction::{Prepare, UNSYNCED_VOTE, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{UNSYNCED_VOTE, Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, Version};
 
 use crate::encoded::{EncodedOperation, bare_item};
@@ -328,21 +328,6 @@ fn out_of_bounds(request: &[u8], answer: &ResponseItem<'_>) -> Option<Error> {
         item = Commit::read(item.value)?.parts.get(answer.version.0 as usize)?.item;
     }
     Some(Error::of_addition(answer.status, item.table, item.key))
-}
-
-/// The feature that `request`, an encoded item, needs and that a cluster below
-/// [`ProtocolVersion::V19`](ramkeep_wire::ProtocolVersion::V19) lacks.
-pub(crate) fn feature_of_version_19(op: Op, request: &[u8]) -> Option<&'static str> {
-    let value = || Some(Item::read(&mut Reader(request)).ok()?.value);
-    let has_add = |commit: Commit<'_>| commit.parts.iter().any(|part| part.addition().is_some());
-    match op {
-        Op::Increment if value()?.len() == Addition::LEN => Some("an increment with bounds"),
-        Op::Prepare if Prepare::read(value()?)?.is_add => Some("an add in a transaction"),
-        Op::Commit if has_add(Commit::read(value()?)?) => Some("an add in a transaction"),
-        Op::Count => Some("a count of a range"),
-        Op::Follow | Op::Changes => Some("a watch of a prefix"),
-        _ => None,
-    }
 }
 
 /// The outcome of an answer with the status `Ok` or `Absent`.

@@ -26,7 +26,7 @@ const MESSAGES: &str = "messages.txt";
 const UNRELEASED: &str = "unreleased.txt";
 /// What no process of the latest release sends in its recorded form, and no release stores. A name stands for all
 /// its variants.
-const RETIRED: [&str; 19] = [
+const RETIRED: [&str; 22] = [
     "ExtractPart",
     "ExtractReply",
     "envelope kind Extract",
@@ -38,6 +38,9 @@ const RETIRED: [&str; 19] = [
     "OrderCommand::Recall",
     "OrderReply::Recalled",
     "Recalled",
+    "OrderCommand::Weigh",
+    "OrderReply::Weighed",
+    "Readiness::Serves",
     "SnapshotStep::Fetch",
     "StopObstacle::TooOld",
     // These have the same bytes as long as the team is empty and the window is there. The transcripts show that.

@@ -25,8 +25,12 @@ const START_COORDINATOR: [&str; 7] =
 
 /// The binary of the latest release, or of one that is `back` releases older.
 fn binary_of(back: usize) -> PathBuf {
+    binary_at(RELEASES[RELEASES.len() - 1 - back])
+}
+
+fn binary_at(commit: &str) -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/release-binary");
-    let built = Command::new(script).arg(RELEASES[RELEASES.len() - 1 - back]).output().unwrap();
+    let built = Command::new(script).arg(commit).output().unwrap();
     assert!(built.status.success(), "{built:?}");
     String::from_utf8(built.stdout).unwrap().trim_end().into()
 }
@@ -126,12 +130,13 @@ fn a_server_that_was_started_again_with_its_old_binary_keeps_the_cluster_unopene
 
 #[test]
 #[ignore = "builds earlier releases from the git history"]
-fn a_rescue_without_mirrors_is_left_to_the_latest_release_which_settles_it() {
+fn a_rescue_without_mirrors_is_left_to_the_release_that_the_refusal_names() {
+    let named = binary_at("58ddfbfe");
     for (release, expected) in releases() {
         let mut testbed = unpack_rebooted(&release.join(SEALED));
         let rescue = ["coordinator", "rescue", "--data", "coordinator-1"];
-        assert_refused(&testbed, &rescue, &["no mirrors", "Nothing was changed"]);
-        testbed.switch_to(binary_of(0));
+        assert_refused(&testbed, &rescue, &["no mirrors", "0.1.6", "Nothing was changed"]);
+        testbed.switch_to(&named);
         let trial: Value = serde_json::from_slice(&testbed.run(&rescue, &[]).stdout).unwrap();
         let cluster = &trial["cluster"];
         testbed.json(&format!("{} --confirm {}", rescue.join(" "), cluster.as_str().unwrap()));
@@ -144,7 +149,7 @@ fn a_rescue_without_mirrors_is_left_to_the_latest_release_which_settles_it() {
         assert_refused(&testbed, &START_COORDINATOR, &["rescued without mirrors", "--wait-whole"]);
         assert!(read() == before, "the refusal has changed the directory");
 
-        testbed.switch_to(binary_of(0));
+        testbed.switch_to(&named);
         start_cluster(&mut testbed, "");
         assert_opens_whole(testbed, &expected);
     }

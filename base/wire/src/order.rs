@@ -184,8 +184,8 @@ pub enum OrderCommand {
     Unused3,
     /// Propose the ranges that are adopted. Nothing changes.
     OfferAdopted,
-    /// Estimate the live bytes of these tables. Nothing changes.
-    Weigh(Vec<TableId>),
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused4,
     /// [`OrderCommand::Offer`] without the ranges of some tables.
     OfferExcept {
         /// The bytes of the ranges.
@@ -204,7 +204,7 @@ pub enum OrderCommand {
     /// Follow these limits until the next such order. One that slows inserts must be repeated.
     LimitGrowth(GrowthLimits),
     /// Estimate the memory that these tables take, as the [account](crate::memory::MemoryAccount) counts it.
-    /// Nothing changes. Needs cluster version 19.
+    /// Nothing changes.
     WeighMemory(Vec<TableId>),
 }
 
@@ -292,13 +292,8 @@ pub enum OrderReply {
     Absorbing(Absorbing),
     /// Nobody sends this. It keeps the numbers of the later variants.
     Unused3,
-    /// To `Weigh`.
-    Weighed {
-        /// The live bytes of each table.
-        tables: Vec<u64>,
-        /// The live bytes of all other tables.
-        rest: u64,
-    },
+    /// Nobody sends this. It keeps the numbers of the later variants.
+    Unused4,
     /// To `Mirror`.
     Mirrored(MirrorProgress),
     /// To `Mirror`: the server has acted on a decision that the leader's lineage has lost, and stops.

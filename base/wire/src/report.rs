@@ -111,7 +111,7 @@ pub struct ProcessReport {
     pub traffic: Option<TrafficReport>,
     /// Its machine, if the request asked for it.
     pub machine: Option<MachineReport>,
-    /// Its load. This follows the rest of the report, and only peers of version 19 get it.
+    /// Its load. This follows the rest of the report.
     #[serde(skip)]
     pub load: Option<ProcessLoad>,
 }

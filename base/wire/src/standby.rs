@@ -108,8 +108,6 @@ pub enum Readiness {
     HasRoom,
     /// The standby can take over, if other masters take a part of the data afterwards.
     NeedsMoves,
-    /// The standby has taken over. Only version 18 says so, and the leader ignores it.
-    Serves,
 }
 
 /// The log of an earlier master, whose segments the digest of a crashed master may name.

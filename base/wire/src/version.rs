@@ -8,21 +8,20 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The latest release, whose version is [`ProtocolVersion::OLDEST`].
-pub const LATEST_RELEASE: &str = "0.1.6";
+pub const LATEST_RELEASE: &str = "0.1.7";
 
 /// A set of messages and stored formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// Adds the masters' accounts of their memory, adds with bounds, watches of prefixes, counts of ranges,
-    /// and the record of replaced tables.
-    pub const V19: Self = Self(19);
+    /// Adds drops that settle transactions, the record of accepted losses, and long members of Redis collections.
+    pub const V20: Self = Self(20);
 
     /// The oldest version that this build speaks.
-    pub const OLDEST: Self = Self(18);
+    pub const OLDEST: Self = Self(19);
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V19;
+    pub const NEWEST: Self = Self::V20;
 }
 
 /// What every peer and every running cluster has at least.

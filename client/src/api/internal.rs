@@ -68,9 +68,6 @@ pub async fn table_usage(table: &Table) -> Result<UsageOfMasters, Error> {
 /// Those of a request to the coordinators.
 pub async fn headroom(client: &Client) -> Result<Option<Headroom>, Error> {
     let shard = &client.shards.all[0];
-    if !shard.lock_own()?.session.can_ask(&Request::Headroom) {
-        return Ok(None);
-    }
     match ask(shard, Request::Headroom, client.deadline).await? {
         Answer::Headroom(headroom) => Ok(headroom),
         _ => Err(Error::unexpected("the cluster's headroom")),

@@ -13,7 +13,7 @@ use ramkeep_rpc::clock;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::{Micros, TableId};
 
-use super::call::{ask, refresh_map};
+use super::call::ask;
 use super::shards::Shards;
 use crate::error::Error;
 
@@ -56,17 +56,7 @@ impl Shards {
         if self.successors.are_ignored.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let shard = &self.all[0];
-        let request = Request::Successor(table);
-        if !shard.lock_own()?.session.can_ask(&request) {
-            // The request needs a newer cluster version, and the cluster may have been upgraded since this
-            // shard's last refresh.
-            Box::pin(refresh_map(shard, deadline.since(clock::now()))).await?;
-            if !shard.lock_own()?.session.can_ask(&request) {
-                return Ok(false);
-            }
-        }
-        let asking = ask(shard, request, deadline.since(clock::now()));
+        let asking = ask(&self.all[0], Request::Successor(table), deadline.since(clock::now()));
         let Answer::Successor(Some(successor)) = Box::pin(asking).await? else { return Ok(false) };
         // While this request was under way, another call may have learned that the successor was replaced
         // too.

@@ -17,11 +17,9 @@ use ramkeep_wire::{ClientLease, ClusterId, Micros, Party, ProtocolVersion};
 use super::calls::OpenCalls;
 use super::lease::Lease;
 use super::map::Routes;
-use super::slots::OperationSlot;
 use super::{DEADLINE_EXCEEDED, NotStarted, OpId};
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
-use crate::operations::feature_of_version_19;
 use crate::types::Outcome;
 
 /// The part of the client that made a request.
@@ -130,13 +128,6 @@ impl KnownCluster {
     #[inline]
     pub(super) fn version(&self) -> ProtocolVersion {
         self.shared_version.max(self.conversation.peers().cluster_version())
-    }
-
-    /// The feature that an operation needs, if the cluster is not known to have it.
-    #[inline]
-    pub(super) fn lacking_feature(&self, slot: &OperationSlot) -> Option<&'static str> {
-        (self.version() < ProtocolVersion::V19)
-            .then(|| feature_of_version_19(slot.op, &slot.item))?
     }
 
     /// Copies the cluster version of `other`, and its map if that is newer. Returns whether the map was

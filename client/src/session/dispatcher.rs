@@ -278,11 +278,6 @@ impl Dispatcher {
         let Some(slot) = self.slots.get(op) else {
             return;
         };
-        if cluster.lacking_feature(slot).is_some() {
-            // The upgrade may have been finished since the coordinators last answered.
-            let map = cluster.request_map();
-            return self.wait(op, Awaited::Map(map), Micros::NEVER);
-        }
         let routes = cluster.routes();
         match routes.route(slot.table, slot.hash) {
             Route::Server(server)
@@ -379,9 +374,6 @@ impl Dispatcher {
         let Some(slot) = self.slots.get_mut(op) else {
             return;
         };
-        if let Some(feature) = cluster.lacking_feature(slot) {
-            return self.complete(op, Err(Error::NeedsUpgrade { feature }), calls);
-        }
         match cluster.routes().route(slot.table, slot.hash) {
             // The mutation may have run before its table went away. A restored table may then contain it, so
             // `TableNotFound` would be unsafe: the caller would repeat the mutation there

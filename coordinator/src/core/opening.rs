@@ -18,9 +18,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_wire::version::{LATEST_RELEASE, upgrade_step};
+use ramkeep_wire::version::upgrade_step;
 use ramkeep_wire::{Micros, PeerId, ProtocolVersion, ServerId};
 
+use crate::state::LAST_RELEASE_WITHOUT_MIRRORS;
 use crate::state::State;
 
 /// How often a leader checks whether it can raise the version.
@@ -40,8 +41,8 @@ pub enum Unopenable {
     #[error("{}", still_runs("coordinator", .0))]
     CoordinatorRuns(PeerId),
     #[error(
-        "the coordinators were rescued without mirrors, and only ramkeep {LATEST_RELEASE} can find out what that \
-         rescue has lost. Nothing was changed. Start {LATEST_RELEASE} on all directories, restart each server that \
+        "the coordinators were rescued without mirrors, and only ramkeep {LAST_RELEASE_WITHOUT_MIRRORS} can find out what that \
+         rescue has lost. Nothing was changed. Start {LAST_RELEASE_WITHOUT_MIRRORS} on all directories, restart each server that \
          has run since before the rescue, and wait until `ramkeep status --wait-whole` succeeds. Then upgrade"
     )]
     UnsettledRescue,

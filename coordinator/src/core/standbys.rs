@@ -34,7 +34,7 @@ impl Standbys {
     pub(super) fn of(&self, now: Micros, master: ServerId) -> Option<(ServerId, Readiness)> {
         let all = self.claims.iter().filter_map(|(server, (until, masters))| {
             let (_, readiness) = masters.iter().find(|(named, _)| *named == master)?;
-            (now < *until && *readiness != Readiness::Serves).then_some((*server, *readiness))
+            (now < *until).then_some((*server, *readiness))
         });
         all.min_by_key(|(_, readiness)| *readiness != Readiness::HasRoom)
     }

@@ -63,7 +63,7 @@ impl OrderTask {
             | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
             | OrderCommand::Unused3
-            | OrderCommand::Weigh(_)
+            | OrderCommand::Unused4
             | OrderCommand::WeighMemory(_)
             | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted

@@ -37,7 +37,6 @@ mod survey;
 use std::collections::BTreeSet;
 
 use paxos::{Ballot, Group, GroupId, Member, Record, Snapshot};
-use ramkeep_wire::version::LATEST_RELEASE;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
 use self::history::Continued;
@@ -46,6 +45,7 @@ pub use self::survey::Survey;
 use crate::core::RecoverError;
 use crate::core::opening::check_settled;
 use crate::journal::JournalOwner;
+use crate::state::LAST_RELEASE_WITHOUT_MIRRORS;
 
 /// Generations that a rescue skips: more than the lost coordinators can have added on their own.
 const SKIPPED_GENERATIONS: u32 = 1 << 10;
@@ -80,8 +80,8 @@ pub enum RescueError {
     /// The cluster is of a version at which servers kept no mirrors.
     #[error(
         "the servers of this cluster keep no mirrors of the journal at its version, and only ramkeep \
-         {LATEST_RELEASE} can rescue without them. Nothing was changed. Run this command and then the cluster with \
-         {LATEST_RELEASE}, and upgrade when `ramkeep status --wait-whole` succeeds"
+         {LAST_RELEASE_WITHOUT_MIRRORS} can rescue without them. Nothing was changed. Run this command and then the cluster with \
+         {LAST_RELEASE_WITHOUT_MIRRORS}, and upgrade when `ramkeep status --wait-whole` succeeds"
     )]
     WithoutMirrors,
     /// The new group is invalid.

@@ -506,7 +506,7 @@ impl State {
                 if let Some(old) = self.tables.by_name(name) {
                     self.placements.inherit_request(old.table.table, *successor);
                     // A table that is being dropped already is not among the replaced.
-                    if self.version >= ProtocolVersion::V19 && replaced.contains(&old.table.table) {
+                    if replaced.contains(&old.table.table) {
                         self.predecessors.record(old.table.table, *successor);
                     }
                 }

@@ -61,6 +61,7 @@ pub use clients::ClientLeases;
 use degraded::DegradedWrites;
 pub(crate) use degraded::ShortHead;
 pub use diverged::DivergedServers;
+pub(crate) use earlier::LAST_RELEASE_WITHOUT_MIRRORS;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;

@@ -69,7 +69,7 @@ impl Session for Orders {
                 | OrderCommand::Merge(_)
                 | OrderCommand::Unused2
                 | OrderCommand::Unused3
-                | OrderCommand::Weigh(_)
+                | OrderCommand::Unused4
                 | OrderCommand::WeighMemory(_)
                 | OrderCommand::OfferExcept { .. }
                 | OrderCommand::Mirror(_)

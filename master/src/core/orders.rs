@@ -11,7 +11,7 @@ use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
-use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh, weigh_memory};
+use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh_memory};
 use crate::recovery::AttemptInputs;
 use crate::replication::count_copies;
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
@@ -67,15 +67,15 @@ impl Master {
             OrderCommand::OfferExcept { bytes, may_split, kept } => {
                 OrderReply::Offered(offer(&self.store, bytes, may_split, &kept))
             }
-            OrderCommand::Weigh(tables) => weigh(&self.store, &tables),
             OrderCommand::WeighMemory(tables) => weigh_memory(&self.store, &tables),
             OrderCommand::OfferHot { per_mille, bytes } => {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
             OrderCommand::OfferAdopted => OrderReply::Offered(offer_adopted(&self.store)),
-            OrderCommand::Unused1 | OrderCommand::Unused2 | OrderCommand::Unused3 => {
-                OrderReply::NotReady
-            }
+            OrderCommand::Unused1
+            | OrderCommand::Unused2
+            | OrderCommand::Unused3
+            | OrderCommand::Unused4 => OrderReply::NotReady,
             OrderCommand::LimitGrowth(limits) => self.limit_growth(limits),
             OrderCommand::CountCopies => {
                 OrderReply::Copies(count_copies(&control.replication.map, &control.list))

@@ -43,7 +43,7 @@ use crate::store::Store;
 use source::Source;
 use target::Target;
 
-pub(crate) use offers::{offer, offer_adopted, offer_hot, sampled_tables, weigh, weigh_memory};
+pub(crate) use offers::{offer, offer_adopted, offer_hot, sampled_tables, weigh_memory};
 
 /// The target's retry delay when the source has no part or the log accepts no entries. It also
 /// polls the durable position this often.

@@ -86,13 +86,6 @@ pub(crate) fn estimate(store: &Store, ranges: &[TabletGrant]) -> (u64, LastRepor
     (bytes as u64, overhead)
 }
 
-/// The live bytes of these tables, and of all others together.
-pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
-    let writer = store.writer();
-    let tables = Vec::from_iter(tables.iter().map(|table| served_size(&writer, *table).0));
-    OrderReply::Weighed { rest: writer.stats().live.saturating_sub(tables.iter().sum()), tables }
-}
-
 /// The memory that these tables take.
 pub(crate) fn weigh_memory(store: &Store, tables: &[TableId]) -> OrderReply {
     let writer = store.writer();

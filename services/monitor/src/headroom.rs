@@ -1,7 +1,7 @@
 //! The headroom: how much more data the cluster can take, and how busy its servers are.
 
 use ramkeep_wire::coordinator::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit, ShortageKind};
-use ramkeep_wire::{ProtocolVersion, ServerId, plural};
+use ramkeep_wire::{ServerId, plural};
 use serde_json::{Value, json};
 
 use crate::figures::size_text;
@@ -72,9 +72,7 @@ pub fn text(view: &ClusterView) -> String {
 /// The leader sends no reason, so this derives one from the rest of its report.
 fn why_unknown(view: &ClusterView) -> &'static str {
     let mut shortages = view.status.shortages.iter();
-    if view.version < ProtocolVersion::V19 {
-        "until `ramkeep upgrade finish` raises the cluster's version"
-    } else if !view.status.recoveries.is_empty() {
+    if !view.status.recoveries.is_empty() {
         "during a recovery"
     } else if shortages.any(|it| it.is_now && it.kind == ShortageKind::Backups) {
         "while writes wait for backups"

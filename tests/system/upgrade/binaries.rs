@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use ramkeep_cluster::{Binary, Up};
 
 /// The commit of the release from which a rolling upgrade works.
-pub(crate) const LATEST_RELEASE: &str = "58ddfbfe";
+pub(crate) const LATEST_RELEASE: &str = "8f24e671";
 
 /// The binary of an earlier commit. The test fails if it cannot be built.
 pub(crate) fn of_commit(commit: &str) -> Binary {

@@ -84,6 +84,6 @@ fn directories_of_4e6cfb2_are_refused_with_the_steps_and_still_open_with_their_b
 fn the_upgrade_drill_refuses_4e6cfb2_and_names_the_page() {
     let mut drill = harness::binary().command();
     drill.args(["drill", "upgrade", "--from"]);
-    let words = ["0.1.6 or later", "docs/upgrading.md"];
+    let words = ["0.1.7 or later", "docs/upgrading.md"];
     assert_refused(drill.arg(of_commit("4e6cfb2").path()), &words);
 }

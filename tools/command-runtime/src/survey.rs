@@ -13,7 +13,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
-use ramkeep_wire::{ClusterId, ListVersion, Party, ProtocolVersion, WallTime, postcards};
+use ramkeep_wire::{ClusterId, ListVersion, Party, WallTime, postcards};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -67,11 +67,8 @@ pub async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport,
     }
 }
 
-/// How much more data the cluster takes. A leader below version 19 cannot tell.
+/// How much more data the cluster takes.
 async fn headroom(coordinators: &CoordinatorClient) -> Result<Option<Headroom>, Failure> {
-    if coordinators.cluster_version() < ProtocolVersion::V19 {
-        return Ok(None);
-    }
     match coordinators.ask(&Request::Headroom).await?.answer {
         Answer::Headroom(headroom) => Ok(headroom),
         other => Err(Failure::unexpected(&other)),

@@ -16,7 +16,6 @@ use ramkeep_client::{
     AnyOperation, Client, Error, NewValue, Outcome, RestoredObject, Table, TableId, Version,
 };
 use ramkeep_command_runtime::{CoordinatorClient, Failure};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Tablet, TabletState};
 use ramkeep_wire::limits::{MAX_RESTORED_VERSION, VERSION_STEP};
 
@@ -32,18 +31,9 @@ pub(crate) struct MasterVersions<'a> {
 }
 
 impl MasterVersions<'_> {
-    /// Whether all masters know markers. One that does not would store the marker, and raise its
-    /// safe version at once.
-    pub(crate) fn can_ask(&self) -> bool {
-        self.coordinators.cluster_version() >= ProtocolVersion::V19
-    }
-
     /// The highest version that any master would give a new key. A master that has lost all its
     /// tablets to a drop counts too, so this makes a spread table called `scratch` for a moment.
     pub(crate) async fn of_cluster(&self, scratch: &str) -> Result<Version, Failure> {
-        if !self.can_ask() {
-            return Ok(Version(1));
-        }
         let table = self.client.create_spread_table(scratch).await?;
         let highest = self.of_tables(&BTreeSet::from([table.id()])).await;
         self.client.drop_table(scratch).await?;
@@ -54,9 +44,6 @@ impl MasterVersions<'_> {
     /// out, because a restore must be able to replace lost data.
     pub(crate) async fn of_tables(&self, tables: &BTreeSet<TableId>) -> Result<Version, Failure> {
         let mut highest = Version(1);
-        if !self.can_ask() {
-            return Ok(highest);
-        }
         let mut tablets = self.tablets(tables).await?;
         tablets
             .retain(|tablet| matches!(tablet.state, TabletState::Assigning | TabletState::Normal));

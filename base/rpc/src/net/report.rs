@@ -10,7 +10,7 @@ use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::report::{MachineReport, ProcessLoad, ProcessReport, TrafficReport};
-use ramkeep_wire::{Micros, ProtocolVersion, postcards};
+use ramkeep_wire::{Micros, postcards};
 
 use crate::net::stop::StopSession;
 use crate::protocol::identity::Identity;
@@ -118,7 +118,6 @@ impl Router {
         let open = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
             Box::new(ProcessSession {
                 identity: identity.clone(),
-                peer_version: peer.version,
                 stop: StopSession::new(peer.principal.clone(), wake),
             })
         };
@@ -128,7 +127,6 @@ impl Router {
 
 struct ProcessSession {
     identity: Identity,
-    peer_version: ProtocolVersion,
     stop: StopSession,
 }
 
@@ -150,7 +148,6 @@ impl Session for ProcessSession {
             if postcards::decode(request.payload).unwrap_or(false) {
                 report.machine = MACHINE.get().and_then(|describe| describe());
             }
-            report.load.take_if(|_| self.peer_version < ProtocolVersion::V19);
             envelope::append(out, header, &report.to_bytes());
         }
         Ok(())

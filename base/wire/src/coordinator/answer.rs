@@ -153,13 +153,7 @@ impl Answer {
     /// The lowest version that this build speaks, and that has this answer.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        match self {
-            Self::CheckupsWithAbsent { .. }
-            | Self::PowerLossesMayTear { .. }
-            | Self::Successor(_)
-            | Self::Headroom(_) => ProtocolVersion::V19,
-            _ => ProtocolVersion::OLDEST,
-        }
+        ProtocolVersion::OLDEST
     }
 
     /// Replaces the list changes in this answer by the whole server list, for a server that has the

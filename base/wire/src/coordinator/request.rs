@@ -255,12 +255,7 @@ impl Request {
     /// The lowest version that this build speaks, and that has this request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        match self {
-            Self::HeartbeatWithAccount(..) | Self::Successor(_) | Self::Headroom => {
-                ProtocolVersion::V19
-            }
-            _ => ProtocolVersion::OLDEST,
-        }
+        ProtocolVersion::OLDEST
     }
 
     /// Whether a peer of this role may send the request. `Unknown` is a trusted peer without an id,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::placement::{Placement, SpreadCause};
-use ramkeep_wire::{Micros, MoveId, ProtocolVersion, ServerId};
+use ramkeep_wire::{Micros, MoveId, ServerId};
 
 use crate::world::World;
 use crate::{inspect, promise};
@@ -70,7 +70,7 @@ fn check_indexes(world: &World, state: &State) -> Result<(), String> {
     let machine = promise::machine_of(world, state, table.tablets[0].owner);
     let master = machine.and_then(|machine| world.master(machine));
     match master.map_or(0, |master| master.store().index_report().bytes) {
-        bytes if bytes > largest / 3 && state.cluster_version() >= ProtocolVersion::V19 => {
+        bytes if bytes > largest / 3 => {
             Err(format!("table {} has {bytes} bytes of indexes, and does not spread", table.name))
         }
         _ => Ok(()),

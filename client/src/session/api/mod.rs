@@ -108,12 +108,6 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.has_hash_seed()
     }
 
-    /// Whether the cluster's version, as far as this session knows it, supports this request.
-    #[cfg(feature = "shell")]
-    pub(crate) fn can_ask(&self, request: &ramkeep_wire::coordinator::Request) -> bool {
-        self.cluster.version() >= request.since()
-    }
-
     /// This client's id; 0 until it has a client lease.
     #[must_use]
     pub fn client(&self) -> ClientId {

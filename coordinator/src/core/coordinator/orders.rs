@@ -11,7 +11,7 @@ use super::{Coordinator, LeaderState};
 use crate::command::Command;
 use crate::core::cuts::LinkWatch;
 use crate::core::effects::Origin;
-use crate::core::moves::{Handbacks, merged, weighs_memory};
+use crate::core::moves::{Handbacks, merged};
 use crate::core::tasks::{self, OrderTask};
 use crate::limits::RECOVERY_BACKOFF;
 
@@ -240,14 +240,6 @@ impl Coordinator {
             }
             (OrderCommand::OfferAdopted, OrderReply::Offered(ranges)) => {
                 effects.extend(Handbacks::offered(&self.view(), server, ranges));
-            }
-            (OrderCommand::Weigh(asked), OrderReply::Weighed { tables, rest }) => {
-                if !weighs_memory(&self.state) {
-                    let live = tables.iter().copied().fold(rest, u64::saturating_add);
-                    let growth =
-                        self.leader.sizes.record(now, &self.state, server, asked, &tables, live);
-                    self.dirty |= self.leader.planner.weighed(now, growth);
-                }
             }
             (OrderCommand::WeighMemory(asked), OrderReply::WeighedMemory { tables, taken }) => {
                 let growth =

@@ -9,9 +9,7 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::limits::{MAX_COORDINATORS, MAX_PAYLOAD};
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{
-    Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, Secrets, ServerId,
-};
+use ramkeep_wire::{Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, Secrets, ServerId};
 
 use super::Coordinator;
 use crate::consensus::peer;
@@ -304,11 +302,11 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn answer_power_losses(&mut self, token: u64, caller: ProtocolVersion) {
+    pub(super) fn answer_power_losses(&mut self, token: u64) {
         let losses = self.power_losses();
         let opened =
             losses.iter().find_map(|it| self.state.version_of_unsynced_log(it.accept.master));
-        match opened.filter(|_| caller >= ProtocolVersion::V19) {
+        match opened {
             Some(opened) => self.reply(token, Answer::PowerLossesMayTear { losses, opened }),
             None => self.reply(token, Answer::PowerLosses(losses)),
         }

@@ -86,7 +86,7 @@ impl Coordinator {
             Request::Servers { known } => self.servers(token, user, known),
             Request::Status => self.answer_status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
-            Request::PowerLosses => self.answer_power_losses(token, version),
+            Request::PowerLosses => self.answer_power_losses(token),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::Copies => self.answer_copies(token),
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
@@ -95,7 +95,7 @@ impl Coordinator {
             Request::Successor(table) => self.successor(token, table),
             Request::Headroom => self.reply(token, Answer::Headroom(self.headroom())),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
-            Request::Checkups => self.answer_checkups(token, version),
+            Request::Checkups => self.answer_checkups(token),
             Request::Recheck => self.recheck(token),
             Request::Moves => self.answer_moves(token),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
@@ -379,12 +379,11 @@ impl Coordinator {
         self.reply(token, Answer::Together(names));
     }
 
-    fn answer_checkups(&mut self, token: u64, caller: ProtocolVersion) {
+    fn answer_checkups(&mut self, token: u64) {
         let mut report = self.checkups();
         let details = std::mem::take(&mut report.details);
         let also_absent = std::mem::take(&mut report.also_absent);
-        let version = caller.min(self.state.cluster_version());
-        if version >= ProtocolVersion::V19 && !also_absent.is_empty() {
+        if !also_absent.is_empty() {
             self.reply(token, Answer::CheckupsWithAbsent { report, details, also_absent });
         } else if details == CheckupDetails::default() {
             self.reply(token, Answer::Checkups(report));

@@ -66,7 +66,7 @@ pub(super) use self::fills::master_shares;
 pub(super) use self::handback::Handbacks;
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;
-pub(super) use self::sizes::{TableSizes, weighs_memory};
+pub(super) use self::sizes::TableSizes;
 use super::effects::{LeaderEffect, Origin};
 use super::view::LeaderView;
 use crate::command::Command;

@@ -13,7 +13,7 @@ use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::OrderCommand;
-use ramkeep_wire::{MapVersion, Micros, ProtocolVersion, ServerId, TableId};
+use ramkeep_wire::{MapVersion, Micros, ServerId, TableId};
 
 use super::thresholds::{FAST_GROWTH_DIVISOR, GROWTH_HEARTBEATS};
 use crate::core::effects::LeaderEffect;
@@ -90,8 +90,6 @@ impl TableSize {
 pub(in crate::core) struct TableSizes {
     /// The version of the tablet map from which `tables` was last updated.
     map: MapVersion,
-    /// What [`weighs_memory`] was when the sizes were asked for.
-    weighs_memory: bool,
     tables: BTreeMap<TableId, TableSize>,
     by_owner: BTreeMap<ServerId, Vec<TableId>>,
     /// The masters that have answered. If a master's last answer covered all its tables, the value has the
@@ -125,11 +123,6 @@ impl TableSizes {
 
     /// Brings the sizes up to date with the tablet map and the latest answers.
     pub(in crate::core) fn refresh(&mut self, state: &State) {
-        // An upgrade has changed what masters weigh. Start again, because a mix of both kinds of figures
-        // would make even parts look uneven.
-        if self.weighs_memory != weighs_memory(state) {
-            *self = Self { weighs_memory: weighs_memory(state), ..Self::default() };
-        }
         if self.map != state.map_version() {
             // A table that appears after this leader's first refresh has just been created, so it counts as
             // empty until it is reported. The tables of the first refresh may have any size.
@@ -160,17 +153,13 @@ impl TableSizes {
     /// Asks for sizes from each master whose data or tablets have changed since its last complete answer.
     pub(super) fn request(&self, view: &LeaderView<'_>, effects: &mut Vec<LeaderEffect>) {
         for (&server, tables) in &self.by_owner {
-            let stats = view.detector.heartbeat(server).and_then(|report| report.master);
-            let (total, order): (_, fn(_) -> _) = if self.weighs_memory {
-                (view.detector.account(server).map(MemoryAccount::taken), OrderCommand::WeighMemory)
-            } else {
-                (stats.map(|stats| stats.live), OrderCommand::Weigh)
-            };
+            let total = view.detector.account(server).map(MemoryAccount::taken);
             let answered = self.answers.get(&server).copied().flatten();
             if view.state.live_server(server).is_ok()
                 && total.is_some_and(|total| answered != Some((total, self.map)))
             {
-                effects.push(LeaderEffect::Order(server, order(tables.clone())));
+                effects
+                    .push(LeaderEffect::Order(server, OrderCommand::WeighMemory(tables.clone())));
             }
         }
     }
@@ -215,10 +204,4 @@ impl TableSizes {
         self.changes += 1;
         growth
     }
-}
-
-/// Whether masters report all memory that a table takes. Below this cluster version, they report only the
-/// bytes of its log entries.
-pub(in crate::core) fn weighs_memory(state: &State) -> bool {
-    state.cluster_version() >= ProtocolVersion::V19
 }

@@ -81,7 +81,6 @@ impl RecoveryProgress {
                 let masters = candidates.iter().map(|master| (master.free, memory(master.server)));
                 bytes.is_none_or(|bytes| moves_can_spread(bytes, masters))
             }
-            Readiness::Serves => false,
         };
         (is_plain && has_room).then_some(standby)
     }

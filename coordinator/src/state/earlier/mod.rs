@@ -8,6 +8,7 @@
 //! | 14, 15 | 0.1.2, 0.1.3 | a rescue had no mirrors, and left doubts (`doubts.rs`) |
 //! | below 15 | | the state did not note partly recovered logs |
 //! | below 16 | | no server was on probation or retired |
+//! | below 19 | | the state did not record which tables a restored table has replaced |
 //!
 //! `core/opening.rs` then raises the cluster version.
 
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::doubts::DoubtedMoves;
 use super::State;
+use super::replacing::Predecessors;
 use super::standing::Standing;
 use crate::command::{Applied, Command, CommandOutcome};
 
@@ -33,6 +35,10 @@ const HAS_STANDBYS_FROM: ProtocolVersion = ProtocolVersion(14);
 const NOTES_PARTLY_RECOVERED_FROM: ProtocolVersion = ProtocolVersion(15);
 const HAS_STANDING_FROM: ProtocolVersion = ProtocolVersion(16);
 const HAS_MIRRORS_FROM: ProtocolVersion = ProtocolVersion(16);
+const HAS_PREDECESSORS_FROM: ProtocolVersion = ProtocolVersion(19);
+
+/// The last release that can rescue a cluster without mirrors, and settle such a rescue.
+pub(crate) const LAST_RELEASE_WITHOUT_MIRRORS: &str = "0.1.6";
 
 /// The list version in the command that notes an opening. No server list has it.
 const NOTE_OF_OPENING: ListVersion = ListVersion(0);
@@ -105,6 +111,9 @@ impl State {
         }
         if self.version < HAS_STANDING_FROM {
             self.standing = Standing::default();
+        }
+        if self.version < HAS_PREDECESSORS_FROM {
+            self.predecessors = Predecessors::default();
         }
         let is_recovered =
             |id: &ServerId| self.servers.by_id(*id).is_none_or(|found| found.recovered);

@@ -16,7 +16,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
-use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
+use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId, WallTime};
 
 use super::cluster_time::ClusterTime;
 use super::fetching::Fetches;
@@ -364,7 +364,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.next_report = now + self.report_interval;
         self.claim_standbys(now, outbox);
         let report = self.heartbeat(resident);
-        let request = match self.master().filter(|_| outbox.has_version(ProtocolVersion::V19)) {
+        let request = match self.master() {
             Some(master) => {
                 Request::HeartbeatWithAccount(report, Box::new(master.store().memory_account()))
             }

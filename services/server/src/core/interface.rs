@@ -10,7 +10,6 @@ use ramkeep_coordinator_client::CoordinatorClient;
 use ramkeep_master::recovery::{RecoveryId, Replayer};
 use ramkeep_master::store::StoreError;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundId};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Refused, Roles, Settings};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{BootId, ClusterId, ServerId};
@@ -212,11 +211,6 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Whether the cluster may use what this version adds.
-    pub(super) fn has_version(&self, version: ProtocolVersion) -> bool {
-        self.leader.conversation().peers().cluster_version() >= version
-    }
-
     pub(super) fn request_replication(&mut self) {
         let last = self.outputs.back();
         if !matches!(last, Some(ServerOutput::DriveReplication)) {

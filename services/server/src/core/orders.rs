@@ -313,7 +313,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Merge(_)
         | OrderCommand::Unused2
         | OrderCommand::Unused3
-        | OrderCommand::Weigh(_)
+        | OrderCommand::Unused4
         | OrderCommand::WeighMemory(_)
         | OrderCommand::OfferExcept { .. }
         | OrderCommand::OfferAdopted

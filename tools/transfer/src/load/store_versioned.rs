@@ -292,12 +292,9 @@ pub(super) async fn reserve_versions(
     let coordinators = CoordinatorClient::of(connect)?;
     coordinators.status().await?;
     let masters = MasterVersions { client, coordinators: &coordinators, handle: table };
-    // A master that stored the marker could refuse the lower versions of the next piece of a file.
-    if masters.can_ask() {
-        let scratch = StagingName::new(getrandom::u32()?, 0, table.name()).to_string();
-        let highest = masters.of_cluster(&scratch).await?;
-        masters.reserve_above(highest, &[table.id()].into()).await?;
-    }
+    let scratch = StagingName::new(getrandom::u32()?, 0, table.name()).to_string();
+    let highest = masters.of_cluster(&scratch).await?;
+    masters.reserve_above(highest, &[table.id()].into()).await?;
     Ok(())
 }
 
