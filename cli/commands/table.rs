@@ -4,9 +4,11 @@ use clap::{Args, Subcommand};
 use ramkeep_client::{Client, Error, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::coordinators::refusal;
+use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop};
 use ramkeep_command_runtime::shortages::with_shortage;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
-use ramkeep_wire::coordinator::Refused;
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::{Refused, Request};
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::limits::MAX_INDEXES;
 use serde_json::json;
@@ -22,9 +24,8 @@ pub(crate) enum TableArgs {
     Create(CreateTableArgs),
     /// Drop a table and all its objects
     ///
-    /// Waits for the transactions that have its keys locked. If one of its servers is down, a
-    /// transaction that was committing may be lost in other tables, or stay there in part.
-    Drop(TableNameArgs),
+    /// Waits until the table's transactions have ended. Refuses while a part of the table is down.
+    Drop(DropTableArgs),
     /// Show all tables, which masters hold them, and why
     List(ConnectArgs),
     /// Show or set the bytes of keys and values that a table may hold
@@ -65,10 +66,19 @@ pub(crate) struct CreateTableArgs {
     ordered: bool,
 }
 
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DropTableArgs {
+    #[command(flatten)]
+    named: TableNameArgs,
+    /// Drop it even if parts are down; a transaction that was committing may then survive in other tables only in part
+    #[arg(long)]
+    accept_torn_transactions: bool,
+}
+
 pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
         TableArgs::Create(args) => create(args, output).await,
-        TableArgs::Drop(named) => drop_table(named, output).await,
+        TableArgs::Drop(args) => drop_table(args, output).await,
         TableArgs::List(connect) => placement::list(connect, output).await,
         TableArgs::Quota(quota) => quota.run(output).await,
         TableArgs::Evict(evict) => evict.run(output).await,
@@ -149,10 +159,33 @@ async fn explained<T>(
     }
 }
 
-async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
-    let TableNameArgs { name, connect } = named;
-    let dropped = connect.client().await?.drop_table(name).await;
-    explained(connect, name, dropped).await?;
+async fn drop_table(args: &DropTableArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = &args.named;
+    let coordinators = CoordinatorClient::of(connect)?;
+    let find = async || {
+        Ok::<_, Failure>(coordinators.tables().await?.into_iter().find(|it| it.name == *name))
+    };
+    // Below version 20, no drop waits for a tablet that is down.
+    if args.accept_torn_transactions
+        && let Some(table) = find().await?
+        && coordinators.cluster_version() >= ProtocolVersion::V20
+    {
+        coordinators.ask(&Request::ForceDrop(table.table)).await?;
+    } else {
+        let dropped = connect.client().await?.drop_table(name).await;
+        let has_begun = dropped == Err(Error::Timeout { maybe_applied: true });
+        if matches!(
+            dropped,
+            Err(Error::Unavailable { .. } | Error::Timeout { maybe_applied: false })
+        ) && let Ok(Some(table)) = find().await
+            && let Some(refusal) = refusal_to_drop(&table)
+        {
+            return Err(refusal);
+        }
+        let explain =
+            |failure: Failure| if has_begun { failure.because(WAITING_DROP) } else { failure };
+        explained(connect, name, dropped).await.map_err(explain)?;
+    }
     let text = format!("table {name} is dropped");
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }

@@ -20,7 +20,7 @@ use ramkeep_wire::moves::{Balancing, Move};
 use ramkeep_wire::order::{Estimate, LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
-    Ballot, ClientId, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion,
+    Ballot, ClientId, ClusterId, ListVersion, LogPosition, MapVersion, MoveId, ProtocolVersion,
     ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
 };
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ pub enum Command {
         /// The tablets, with its log position when it took each.
         taken: Vec<(TabletGrant, LogPosition)>,
     },
-    /// Begins to drop a table.
+    /// Begins to drop a table. From cluster version 20 on, the table is closed first.
     DropTable { name: String, by: Principal },
     /// An owner has stopped serving a dropped table. Only old journals have this command; new ones
     /// have [`Command::TablesDropped`].
@@ -275,6 +275,17 @@ pub enum Command {
     SetPlacement { tables: Vec<TableId>, placement: Placement },
     /// Records about how much memory the data of these masters takes.
     RecordSizes(Vec<(ServerId, Estimate)>),
+    /// An owner has closed tablets of tables that are to be dropped.
+    TabletsClosed {
+        owner: ServerId,
+        tablets: Vec<TabletGrant>,
+        /// The version of the tablet map in the order. Tables that have changed since are skipped.
+        map: MapVersion,
+    },
+    /// Drops a table without settling its transactions.
+    ForceDrop(TableId),
+    /// [`Command::ReplaceTables`] without settling the transactions of the old tables.
+    ForceReplace(Vec<(TableId, String)>),
 }
 
 impl Command {
@@ -301,6 +312,9 @@ impl Command {
             | Self::BootstrapWithMinimum { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => *version,
+            Self::TabletsClosed { .. } | Self::ForceDrop(_) | Self::ForceReplace(_) => {
+                ProtocolVersion::V20
+            }
             _ => ProtocolVersion::OLDEST,
         }
     }

@@ -169,6 +169,8 @@ pub const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// The retry delay of an unconfirmed order.
 pub const ORDER_BACKOFF: Backoff =
     Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
+/// The orders of a forced drop that wait for the table's transactions. With [`ORDER_BACKOFF`], they take 1.5 s.
+pub const ORDERS_BEFORE_DISCARD: u32 = 5;
 /// Minimum interval between two server lists that are sent to one server.
 pub const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval between progress polls of a move's target. It is short, because at the end of a move the

@@ -148,6 +148,10 @@ planted::mutants! {
     MERGE_LATE = "merge-late",
     /// Coordinator: a table gets its name while masters still serve the table that it replaces.
     REPLACE_BEFORE_DROP = "replace-before-drop",
+    /// Coordinator: drops a table without closing it, also while a tablet is down.
+    DROP_WITHOUT_CLOSING = "drop-without-closing",
+    /// Coordinator: a tablet counts as closed although it has got another owner.
+    CLOSED_FOR_EVER = "closed-for-ever",
     /// Leader: lets an attempt go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
     /// Leader: counts the room of a draining server as room for a recovery.

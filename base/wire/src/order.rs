@@ -12,7 +12,7 @@ use crate::coordinator::{BackupStats, ListChanges, MasterStats, ServerList};
 use crate::copies::CopyCount;
 use crate::hash::KeyHash;
 use crate::ids::{
-    Ballot, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, TableId,
+    Ballot, ListVersion, LogPosition, MapVersion, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
 use crate::mirror::{MirrorPart, MirrorProgress};
 use crate::moves::Move;
@@ -206,6 +206,16 @@ pub enum OrderCommand {
     /// Estimate the memory that these tables take, as the [account](crate::memory::MemoryAccount) counts it.
     /// Nothing changes.
     WeighMemory(Vec<TableId>),
+    /// Refuse new locks in the tables of these tablets, which are to be dropped; bounded as `TakeTablets`. The leader
+    /// repeats the order until the tablets have no locks or commit records.
+    CloseTablets {
+        /// The takeover is zero for a new tablet that the master may not have taken yet.
+        tablets: Vec<RecoveredTablet>,
+        /// The version of the tablet map that has these tablets.
+        map: MapVersion,
+    },
+    /// [`OrderCommand::DropTables`] without waiting for locks and commit records.
+    DiscardTables(Vec<TableId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -313,6 +323,8 @@ pub enum OrderReply {
         /// What all objects took at that time. A heartbeat with another figure outdates the answer.
         taken: u64,
     },
+    /// To `CloseTablets`: the tablets that have no lock or commit record, and will get none.
+    Closed(Vec<TabletGrant>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -134,18 +134,20 @@ impl Client {
     }
 
     /// Like [`Client::create_table`], but a new table is spread over all masters from the start. Use this for
-    /// a table that will be large or very busy, so that its data need not move later. If the table exists, it
-    /// is spread in the background.
+    /// a table that will be large or very busy, so that its data need not move later. A table that exists
+    /// stays where it is.
     ///
     /// # Errors
-    /// As [`Client::create_table`]. The caller needs the right to administer the table, even if the table
-    /// exists.
+    /// As [`Client::create_table`].
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the table may still be created. If it is not, a later table
     /// of this name may still be spread.
     pub async fn create_spread_table(&self, name: &str) -> Result<Table, Error> {
-        self.keep_together(name, false).await?;
+        match self.open_table(name).await {
+            Err(Error::UnknownTable(_)) => self.keep_together(name, false).await?,
+            opened => drop(opened?),
+        }
         self.create_table(name).await
     }
 
@@ -183,10 +185,10 @@ impl Client {
         }
     }
 
-    /// Removes a table and all its objects.
+    /// Removes a table and all its objects, once its transactions have ended.
     ///
     /// # Errors
-    /// [`Error::TableNotFound`], and those of any request.
+    /// [`Error::TableNotFound`], [`Error::Unavailable`] if a tablet of the table stays down, and those of any request.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the change may still be applied, at most once.

@@ -84,6 +84,13 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::ReplaceTables(names) => {
             renames(names, state) + ", and drop the tables that have those names"
         }
+        Request::ForceDrop(table) => {
+            format!("drop {}, and accept torn transactions", table_name(*table, state))
+        }
+        Request::ForceReplace(names) => {
+            renames(names, state)
+                + ", drop the tables that have those names, and accept torn transactions"
+        }
         Request::AcceptLoss(AcceptedLoss { master, loss }) => {
             format!("accept what is lost of server {master}'s log: {}", describe_loss(loss))
         }

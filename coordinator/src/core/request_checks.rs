@@ -26,7 +26,9 @@ pub(super) fn check_request(request: &Request) -> Result<(), Refused> {
         Request::SetIndex { name, by, .. } => {
             check_index(name, by.as_ref()).map_err(Refused::Index)
         }
-        Request::RenameTables(names) | Request::ReplaceTables(names) => check_renames(names),
+        Request::RenameTables(names)
+        | Request::ReplaceTables(names)
+        | Request::ForceReplace(names) => check_renames(names),
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::Block { who, .. } => check_name(who.name()),

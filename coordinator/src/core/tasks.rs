@@ -29,7 +29,10 @@ use ramkeep_wire::{AttemptId, KeyHash, ListVersion, LogPosition, Micros, ServerI
 use super::detector::FailureDetector;
 use super::recovery::{self, Recoveries};
 use super::tablet_batch::TabletBatch;
-use crate::limits::{FAST_REPLAY_POLLS, MIN_UPDATE_INTERVAL, ORDER_BACKOFF, REPLAY_POLL_INTERVAL};
+use crate::limits::{
+    FAST_REPLAY_POLLS, MIN_UPDATE_INTERVAL, ORDER_BACKOFF, ORDERS_BEFORE_DISCARD,
+    REPLAY_POLL_INTERVAL,
+};
 use crate::state::{State, grant, takeover_of};
 
 /// Work that a server must do and confirm.
@@ -39,6 +42,8 @@ pub(super) enum OrderTask {
     Take,
     /// Serve tablets that it has replayed.
     TakeRecovered,
+    /// Settle the transactions in tablets whose tables are to be dropped.
+    Close,
     /// Stop serving some tables.
     Drop,
     /// Learn the server list.
@@ -72,7 +77,8 @@ impl OrderTask {
             | OrderCommand::Unused2 => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
-            OrderCommand::DropTables(_) => Some(Self::Drop),
+            OrderCommand::CloseTablets { .. } => Some(Self::Close),
+            OrderCommand::DropTables(_) | OrderCommand::DiscardTables(_) => Some(Self::Drop),
             OrderCommand::UpdateServers(_) | OrderCommand::ChangeServers(_) => Some(Self::Update),
             OrderCommand::Recover(recovery)
             | OrderCommand::RecoverEstimated(recovery, _)
@@ -311,7 +317,7 @@ impl OrderTasks {
             OrderTask::Recover(id) => return recoveries.order(state, server, id),
             OrderTask::Absorb(master) => return Some(OrderCommand::Absorb(master)),
             OrderTask::Update => return Some(OrderCommand::UpdateServers(state.server_list())),
-            OrderTask::Take | OrderTask::TakeRecovered | OrderTask::Drop => {}
+            OrderTask::Take | OrderTask::TakeRecovered | OrderTask::Close | OrderTask::Drop => {}
         }
         let batch = self.batches.get_mut(&(server, task))?;
         let limit = MAX_TABLETS_PER_ORDER;
@@ -320,15 +326,32 @@ impl OrderTasks {
         if pieces.is_empty() {
             return None;
         }
-        let tables = || pieces.iter().map(|piece| piece.table).collect();
+        let with_takeovers = || pieces.iter().filter_map(|piece| recovered(state, piece)).collect();
         Some(match task {
-            OrderTask::Drop => OrderCommand::DropTables(tables()),
-            OrderTask::TakeRecovered => {
-                let recovered = pieces.iter().filter_map(|piece| recovered(state, piece));
-                OrderCommand::TakeRecovered(recovered.collect())
+            OrderTask::Drop => {
+                let orders = self.schedules.get(&(server, task)).map_or(0, |it| it.attempts);
+                drop_order(state, &pieces, orders)
             }
+            OrderTask::Close => {
+                OrderCommand::CloseTablets { tablets: with_takeovers(), map: state.map_version() }
+            }
+            OrderTask::TakeRecovered => OrderCommand::TakeRecovered(with_takeovers()),
             _ => OrderCommand::TakeTablets(pieces),
         })
+    }
+}
+
+/// The order that drops these tables, if it is the last of so many unconfirmed `orders`.
+///
+/// A forced drop first waits for locks like any other, which spares the transactions that can still end. It cannot
+/// wait for long: a lock may need a tablet that is down, and that tablet may need the memory of the dropped table.
+fn drop_order(state: &State, pieces: &[TabletGrant], orders: u32) -> OrderCommand {
+    let tables = Vec::from_iter(pieces.iter().map(|piece| piece.table));
+    let forced = Vec::from_iter(tables.iter().copied().filter(|it| state.is_drop_forced(*it)));
+    if orders > ORDERS_BEFORE_DISCARD && !forced.is_empty() {
+        OrderCommand::DiscardTables(forced)
+    } else {
+        OrderCommand::DropTables(tables)
     }
 }
 
@@ -337,13 +360,13 @@ pub(super) fn whole(table: TableId) -> TabletGrant {
     TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
-/// The tablet with its new owner's log position at the start of the replay.
+/// The tablet with its takeover. That of a replayed tablet is its new owner's log position at the start of the replay.
 fn recovered(state: &State, piece: &TabletGrant) -> Option<RecoveredTablet> {
     let tablets = &state.table(piece.table)?.table.tablets;
     Some(RecoveredTablet { range: *piece, takeover: takeover_of(tablets, piece)? })
 }
 
-/// The pieces that live servers must take or drop.
+/// The pieces that live servers must take, close or drop.
 fn pending(state: &State) -> BTreeMap<(ServerId, OrderTask), BTreeSet<TabletGrant>> {
     let mut pending: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let mut add_pending = |server: ServerId, task: OrderTask, piece: TabletGrant| {
@@ -366,6 +389,9 @@ fn pending(state: &State) -> BTreeMap<(ServerId, OrderTask), BTreeSet<TabletGran
             };
             add_pending(tablet.owner, task, grant(tablet));
         }
+    }
+    for tablet in state.tablets_to_close() {
+        add_pending(tablet.owner, OrderTask::Close, grant(tablet));
     }
     pending
 }

@@ -21,13 +21,14 @@ use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
-    Ballot, ClusterId, ListVersion, LogPosition, ProtocolVersion, Secrets, ServerId, TableId,
+    Ballot, ClusterId, ListVersion, LogPosition, ProtocolVersion, Secrets, ServerId,
 };
 
 use super::access::{self, check_admin};
+use super::drops::DropMode;
 use super::{
     Adoption, Changed, Constants, DivergedServers, Server, ShortHead, State, indexes, invalid,
-    merges, replacing, together,
+    merges, together,
 };
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 
@@ -83,7 +84,12 @@ impl State {
             Command::DropTable { name, by } => {
                 self.run_once(by, true, |state| state.drop_table(name, by))
             }
-            Command::ReplaceTables(names) => self.replace_tables(names),
+            Command::ForceDrop(table) => self.force_drop(*table),
+            Command::ReplaceTables(names) => self.replace_tables(names, DropMode::Settle),
+            Command::ForceReplace(names) => self.replace_tables(names, DropMode::Force),
+            Command::TabletsClosed { owner, tablets, map } => {
+                self.tablets_closed(*owner, tablets, *map)
+            }
             Command::ChangeAccess { by, .. } | Command::SetIndex { by, .. } => {
                 self.run_once(by, true, |state| state.apply_to_tables(command))
             }
@@ -483,54 +489,6 @@ impl State {
         }
         self.announce(Changed::Map);
         Ok(Applied::Table(table))
-    }
-
-    fn drop_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
-        let table = self.tables.by_name(name).ok_or(Refused::NoSuchTable)?.table.table;
-        check_admin(&self.access, by, Some(table), "drop that table")?;
-        if !self.tables.is_dropping(name) {
-            self.tables.successors.check_not_successor(table)?;
-            self.moves.drop_table(table)?;
-            self.together.forget(name);
-            self.begin_drop(table);
-            self.announce(Changed::Map);
-        }
-        Ok(Applied::Table(table))
-    }
-
-    /// Begins a replacement. If it is not complete, the outcome names an old table to wait for.
-    fn replace_tables(&mut self, names: &[(TableId, String)]) -> CommandOutcome {
-        if let Some(replaced) = replacing::promise_names(names, &mut self.tables, &mut self.moves)?
-        {
-            for (name, successor) in self.tables.successors.iter() {
-                if let Some(old) = self.tables.by_name(name) {
-                    self.placements.inherit_request(old.table.table, *successor);
-                    // A table that is being dropped already is not among the replaced.
-                    if replaced.contains(&old.table.table) {
-                        self.predecessors.record(old.table.table, *successor);
-                    }
-                }
-            }
-            replaced.into_iter().for_each(|old| self.begin_drop(old));
-            self.tables.finish_replacing();
-            self.announce(Changed::Map);
-        }
-        let left = self.tables.replaced().next();
-        Ok(left.map_or(Applied::Done, |old| Applied::Table(old.table.table)))
-    }
-
-    /// Marks a table as dropping until its owners confirm. The caller has ended its moves.
-    fn begin_drop(&mut self, table: TableId) {
-        self.predecessors.forget(table);
-        self.placements.forget(table);
-        for owner in self.tables.begin_drop(table) {
-            // A fenced owner will never confirm, and serves nothing.
-            if self.servers.by_id(owner).is_none_or(|server| server.fenced) {
-                self.tables.confirm_drop(table, owner);
-            }
-            // This table may be the last that waited for the log of a crashed owner.
-            self.settle_recovery(owner);
-        }
     }
 }
 

@@ -34,7 +34,7 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 12] {
+    fn later_parts(&self) -> [Vec<u8>; 13] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
@@ -48,6 +48,7 @@ impl State {
             encode(&self.sizes),
             encode(&self.unsynced_logs),
             encode(&self.predecessors),
+            encode(&self.tables.drops),
         ]
     }
 
@@ -77,6 +78,7 @@ impl State {
         state.sizes = take_part(&mut rest)?;
         state.unsynced_logs = take_part(&mut rest)?;
         state.predecessors = take_part(&mut rest)?;
+        state.tables.drops = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

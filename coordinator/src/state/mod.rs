@@ -22,6 +22,7 @@ mod clients;
 mod degraded;
 mod diverged;
 mod domains;
+mod drops;
 mod earlier;
 mod image;
 mod indexes;
@@ -403,7 +404,8 @@ impl State {
         self.recoveries.check_invariants(&self.tables);
         self.moves.check_invariants(&self.tables);
         for (table, _) in self.placements.iter() {
-            assert!(self.tables.kept(table).is_ok(), "the dropped {table:?} has a placement");
+            let is_served = self.table(table).is_some_and(|record| record.dropping.is_none());
+            assert!(is_served, "the dropped {table:?} has a placement");
         }
     }
 }

@@ -96,12 +96,14 @@ impl Moves {
         self.abort(&format!("server {server} crashed"), |_| true);
     }
 
+    pub(super) fn check_droppable(&self, table: TableId) -> Result<(), Refused> {
+        self.check_undoubted(|open: &Move| open.ranges.iter().any(|range| range.table == table))
+    }
+
     /// Aborts the moves of a table that is to be dropped.
-    pub(super) fn drop_table(&mut self, table: TableId) -> Result<(), Refused> {
+    pub(super) fn drop_table(&mut self, table: TableId) {
         let has_it = |open: &Move| open.ranges.iter().any(|range| range.table == table);
-        self.check_undoubted(has_it)?;
         self.abort("one of its tables was dropped", has_it);
-        Ok(())
     }
 
     /// Skips the ids that lost coordinators may have issued.

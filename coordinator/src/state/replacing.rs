@@ -1,8 +1,8 @@
 //! Replaces tables atomically with other tables.
 //!
 //! # Invariants
-//! 1. One command drops the old tables and promises their names to their successors. All else follows
-//!    without the sender.
+//! 1. One command begins the drop of the old tables, and promises their names to their successors. All else
+//!    follows without the sender.
 //! 2. The successors get their names in the step in which the old tables go, all at once. By then no
 //!    master serves an old table (rule `drop-before-replacing`).
 //! 3. Until then nothing else takes a promised name, and a successor is neither renamed nor dropped.
@@ -15,7 +15,7 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::Refused;
 use serde::{Deserialize, Serialize};
 
-use super::{Moves, Tables, check_renames};
+use super::{TableRecord, Tables, check_renames};
 
 /// The replacements of one table that are remembered. A client that has missed more of them finds no successor.
 const MAX_PREDECESSORS: usize = 1_024;
@@ -52,6 +52,10 @@ impl Successors {
         self.0.iter()
     }
 
+    pub(super) fn promise(&mut self, names: Vec<(String, TableId)>) {
+        self.0.extend(names);
+    }
+
     pub(super) fn is_promised(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
@@ -75,18 +79,23 @@ impl Successors {
     }
 }
 
-/// Promises each name to its table, and aborts the moves of the tables that have these names.
-/// Returns those tables, which the caller drops, or `None` if the command is a repeat.
-pub(super) fn promise_names(
+/// What a command changes. A repeated command changes nothing.
+#[derive(Debug, Default)]
+pub(super) struct Replacement {
+    /// The names to promise, each with the table that gets it.
+    pub(super) promised: Vec<(String, TableId)>,
+    /// The tables that have these names, and that are not being dropped yet.
+    pub(super) replaced: Vec<TableId>,
+}
+
+/// Checks that each table can get its name. `check_old` may refuse a table that has to go for that.
+pub(super) fn plan(
     names: &[(TableId, String)],
-    tables: &mut Tables,
-    moves: &mut Moves,
-) -> Result<Option<Vec<TableId>>, Refused> {
+    tables: &Tables,
+    check_old: impl Fn(&TableRecord) -> Result<(), Refused>,
+) -> Result<Replacement, Refused> {
     check_renames(names)?;
-    let mut promised = Vec::new();
-    let mut replaced = Vec::new();
-    // A later name may be refused, and a refused command must abort no move.
-    let mut moves_after = moves.clone();
+    let mut replacement = Replacement::default();
     for (table, name) in names {
         let record = tables.kept(*table)?;
         if record.table.name == *name || tables.successors.0.get(name) == Some(table) {
@@ -94,23 +103,17 @@ pub(super) fn promise_names(
         }
         tables.successors.check_not_successor(*table)?;
         tables.successors.check_not_promised(name)?;
-        promised.push((name.clone(), *table));
-        let old = tables.by_name(name);
-        if let Some(old) = old.filter(|old| old.dropping.is_none()) {
-            let old = old.table.table;
+        replacement.promised.push((name.clone(), *table));
+        if let Some(record) = tables.by_name(name).filter(|_| !tables.is_dropping(name)) {
+            let old = record.table.table;
             if names.iter().any(|(successor, _)| *successor == old) {
                 let why = format!("table {name} would both replace a table and be replaced");
                 return Err(Refused::Invalid(why));
             }
             tables.successors.check_not_successor(old)?;
-            moves_after.drop_table(old)?;
-            replaced.push(old);
+            check_old(record)?;
+            replacement.replaced.push(old);
         }
     }
-    if promised.is_empty() {
-        return Ok(None);
-    }
-    *moves = moves_after;
-    tables.successors.0.extend(promised);
-    Ok(Some(replaced))
+    Ok(replacement)
 }

@@ -9,6 +9,8 @@
 //! any state ──> Dropping ──all owners have confirmed──> gone
 //! ```
 //!
+//! `drops.rs` decides when a drop may begin.
+//!
 //! Clients fetch only the changes of the map. If tables a, b and c last changed at versions 4, 9
 //! and 7, a client that has version 5 gets c and then b. If only c fits into the page, the page has
 //! version 7, and the client asks again from there.
@@ -36,6 +38,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, MapVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
+use super::drops::Drops;
 use super::replacing::Successors;
 use super::{Changed, SKIPPED_IDS, Servers};
 use crate::limits::{MAX_MAP_BYTES, RESERVED_TABLETS, TABLE_BYTES, TABLET_BYTES};
@@ -63,6 +66,10 @@ impl TableRecord {
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.table.tablets.iter().any(is_lost)
+    }
+
+    pub(super) fn is_unchanged_since(&self, map: MapVersion) -> bool {
+        self.changed <= map
     }
 
     /// Whether the table is being dropped, and no owner serves it any more.
@@ -127,6 +134,9 @@ pub struct Tables {
     /// The names that are promised, each with the table that gets it. An image stores them apart.
     #[serde(skip)]
     pub(super) successors: Successors,
+    /// An image stores these apart too.
+    #[serde(skip)]
+    pub(super) drops: Drops,
 }
 
 impl Tables {
@@ -149,12 +159,17 @@ impl Tables {
     #[must_use]
     pub fn is_dropping(&self, name: &str) -> bool {
         let record = self.by_name(name);
-        record.is_some_and(|record| record.dropping.is_some()) || self.successors.is_promised(name)
+        record.is_some_and(|record| self.is_ending(record)) || self.successors.is_promised(name)
+    }
+
+    /// Whether a table is closing or dropping.
+    pub(crate) fn is_ending(&self, record: &TableRecord) -> bool {
+        record.dropping.is_some() || self.drops.is_closing(record.table.table)
     }
 
     /// The table with this id, unless it is being dropped.
     pub(super) fn kept(&self, table: TableId) -> Result<&TableRecord, Refused> {
-        let record = self.by_id(table).filter(|record| record.dropping.is_none());
+        let record = self.by_id(table).filter(|record| !self.is_ending(record));
         record.ok_or(Refused::NoSuchTable)
     }
 
@@ -285,6 +300,7 @@ impl Tables {
         } else {
             self.unsettled.insert(table);
         }
+        self.drops.reopen_tablets(table);
         self.record_change(table);
         true
     }
@@ -361,6 +377,7 @@ impl Tables {
     fn remove(&mut self, table: TableId) {
         // This takes the tablets out of the counts, and gives the removal a map version.
         self.set_tablets(table, Vec::new());
+        self.drops.forget(table);
         if let Some(gone) = self.by_id.remove(&table) {
             self.names.remove(&gone.table.name);
             self.by_change.remove(&gone.changed);
@@ -426,7 +443,7 @@ impl Tables {
     /// The table of this name, or `None` if a new table may take the name.
     pub(super) fn existing_or_free(&self, name: &str) -> Result<Option<TableId>, Refused> {
         if let Some(record) = self.by_name(name) {
-            if record.dropping.is_some() {
+            if self.is_ending(record) {
                 return Err(Refused::Invalid(format!("table {name} is being dropped")));
             }
             return Ok(Some(record.table.table));

@@ -3,6 +3,7 @@
 mod adoptions;
 mod attempts;
 mod clients;
+mod drops;
 mod many_tables;
 mod merges;
 mod properties;

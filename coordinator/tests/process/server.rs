@@ -51,7 +51,11 @@ impl Session for Orders {
                     self.probes.fetch_add(1, Ordering::Relaxed);
                     OrderReply::Done
                 }
+                OrderCommand::CloseTablets { tablets, .. } => {
+                    OrderReply::Closed(tablets.iter().map(|tablet| tablet.range).collect())
+                }
                 OrderCommand::DropTables(_)
+                | OrderCommand::DiscardTables(_)
                 | OrderCommand::UpdateServers(_)
                 | OrderCommand::ChangeServers(_) => OrderReply::Done,
                 OrderCommand::Recover(_)

@@ -5,11 +5,14 @@ use std::time::Duration;
 use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::limits::MAX_COMMIT_GRACE_PERIOD;
+use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::transaction::{
     Change, Decision, Intent, Participant, Prepare, Priority, RecordKind, Shrinks, TransactionId,
     Vote, Watch, WatchPurpose, write_peer,
 };
-use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, SegmentId, TableId, Version, WallTime};
+use ramkeep_wire::{
+    ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId, Version, WallTime,
+};
 
 use super::scan::everything;
 use crate::rig::{
@@ -228,6 +231,25 @@ fn a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile() {
     assert!(!store.close_tables(&[TABLE]));
     decide(&store, 1, b"k", Decision::Forget);
     assert!(store.close_tables(&[TABLE]));
+}
+
+#[test]
+fn a_tablet_is_closed_only_if_it_is_served_and_has_no_record() {
+    let store = filled();
+    let whole = |table| TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) };
+    let closes = |table, takeover| {
+        let tablet = RecoveredTablet { range: whole(table), takeover: LogPosition(takeover) };
+        store.close_tablets(&[tablet]) == [whole(table)]
+    };
+    assert!(locks(&store, 1, b"k", Change::Write, b""));
+    assert!(!closes(TABLE, 1));
+    decide(&store, 1, b"k", Decision::Commit);
+    assert!(!closes(TABLE, 1));
+    decide(&store, 1, b"k", Decision::Forget);
+    assert!(closes(TABLE, 1));
+    assert!(!locks(&store, 2, b"other", Change::Write, b""));
+    assert!(!closes(TableId(77), 1), "a replay may bring its records");
+    assert!(closes(TableId(77), 0), "a new tablet has none");
 }
 
 #[test]

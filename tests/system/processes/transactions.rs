@@ -6,7 +6,9 @@ use std::time::Duration;
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 use ramkeep_client::{Client, Error, Object, Table};
+use ramkeep_cluster::blocking::eventually;
 use ramkeep_testkit::Cluster;
+use ramkeep_wire::coordinator::TabletState;
 use ramkeep_wire::limits::MAX_RESERVATION;
 use tokio::task::JoinSet;
 
@@ -197,6 +199,82 @@ fn a_drop_ends_although_a_transaction_waits_for_a_crashed_server() {
     client.with_deadline(LONG_DEADLINE).drop_table("doomed").unwrap();
     victim.kill();
     assert!(!cluster.run(&["table", "list"]).stdout().contains("doomed"));
+}
+
+/// Groups of six counters in `kept` rise together, and each transaction's primary key is in `doomed`.
+#[test]
+#[ignore = "long"]
+fn a_drop_beside_a_crash_waits_for_the_recovery_and_tears_nothing() -> Result<(), Error> {
+    let cluster =
+        harness::Cluster::start(&["--coordinators", "1", "--servers", "3", "--poll", "never"]);
+    let client = cluster.blocking_client().with_deadline(LONG_DEADLINE);
+    let [doomed, kept] = ["doomed", "kept"].map(|name| client.create_spread_table(name).unwrap());
+    let victim = cluster.owners_of("doomed")[0];
+    std::thread::scope(|scope| {
+        for group in 0..24_u8 {
+            let (client, doomed, kept) = (&client, &doomed, &kept);
+            scope.spawn(move || {
+                let raise = || {
+                    client.transact(|tx| {
+                        tx.write(doomed, [group], "v");
+                        (0..6).try_for_each(|at| tx.increment(kept, [group, at], 1).map(drop))
+                    })
+                };
+                while raise().is_ok() {}
+            });
+        }
+        while kept.read([23, 0]).unwrap().is_none() {}
+        victim.kill();
+        client.drop_table("doomed").unwrap();
+    });
+    for group in 0..24_u8 {
+        let counters = kept.multi_read(&Vec::from_iter((0..6).map(|at| [group, at])))?;
+        assert!(counters.iter().all(|it| number(it) == number(&counters[0])), "{counters:?}");
+    }
+    Ok(())
+}
+
+/// Without backups, a tablet stays down, and the locks on the other master wait for it.
+#[test]
+#[ignore = "long"]
+fn an_operator_forces_a_drop_whose_transactions_cannot_end() {
+    let cluster = harness::Cluster::start(&[
+        "--coordinators",
+        "1",
+        "--servers",
+        "2",
+        "--replicas",
+        "0",
+        "--poll",
+        "never",
+    ]);
+    let client = cluster.blocking_client().with_deadline(LONG_DEADLINE);
+    let doomed = client.create_table("doomed").unwrap();
+    let down = client.create_spread_table("down").unwrap();
+    (0..64_u8).for_each(|key| _ = down.write([key], "old").unwrap());
+    let home = cluster.owners_of("doomed")[0].pid;
+    let victim = cluster.owners_of("down").into_iter().find(|it| it.pid != home).unwrap();
+    harness::suspend(victim.pid);
+    let mut tx = client.with_deadline(Duration::from_millis(300)).transaction();
+    tx.write(&doomed, "k", "new");
+    (0..64_u8).for_each(|key| tx.write(&down, [key], "new"));
+    assert!(tx.commit().is_err());
+    victim.kill();
+    let is_down = || {
+        let map = client.tablet_map().unwrap();
+        map[1].tablets.iter().any(|it| it.state == TabletState::Down).then_some(())
+    };
+    eventually("a tablet is down", is_down).unwrap();
+
+    let refused = cluster.run(&["table", "drop", "down", "--deadline=1s"]);
+    refused.assert_failed(4, "is left as it is");
+    let waits = cluster.run(&["table", "drop", "doomed", "--deadline=1s"]);
+    waits.assert_failed(4, "--accept-torn-transactions");
+    client.create_table("later").unwrap();
+    for table in ["doomed", "down"] {
+        cluster.json(&["table", "drop", table, "--accept-torn-transactions"]);
+    }
+    assert_eq!(client.tables().unwrap().len(), 1);
 }
 
 /// Tells a child of the test binary where its cluster is.

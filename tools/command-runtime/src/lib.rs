@@ -15,6 +15,7 @@ pub mod coordinators;
 mod credentials;
 mod diagnosis;
 mod disk;
+pub mod dropping;
 pub mod exits;
 mod failure;
 mod global;

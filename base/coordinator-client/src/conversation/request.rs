@@ -8,6 +8,10 @@ use super::outcome::{Answered, Sequencing, Unanswered};
 use crate::limits::SLOW_RESEND_INTERVAL;
 use crate::peers::COORDINATOR_TIMEOUT;
 
+/// Why a table is not dropped.
+const TABLET_IS_DOWN: &str = "a tablet of the table is down, so a drop could tear transactions that have also \
+                              changed other tables";
+
 /// The origin of a request.
 #[derive(Debug, PartialEq)]
 pub(super) enum Requester<O> {
@@ -103,7 +107,10 @@ impl<O: PartialEq> OpenRequest<O> {
     /// The reason to repeat the request later, if the answer gives one.
     pub(super) fn retry_reason(&self, answer: &Answer) -> Option<String> {
         match answer {
-            Answer::Refused(refused @ Refused::NoMaster) => Some(refused.to_string()),
+            Answer::Refused(refused @ Refused::NoMaster) => Some(match self.request {
+                Request::DropTable { .. } | Request::ReplaceTables(_) => TABLET_IS_DOWN.to_owned(),
+                _ => refused.to_string(),
+            }),
             Answer::Map(_) => None,
             _ if matches!(self.request, Request::Map { .. }) => {
                 Some("no map in its answer".to_owned())
@@ -155,6 +162,8 @@ pub fn is_slow(request: &Request) -> bool {
                 | Request::Block { .. }
                 | Request::SetQuota { .. } | Request::SetEviction { .. }
                 | Request::ReplaceTables(_)
+                | Request::ForceDrop(_)
+                | Request::ForceReplace(_)
                 | Request::EnlistAfter { .. }
         )
         // The leader first checks whether the directory's previous server still runs.

@@ -244,7 +244,7 @@ pub enum Refused {
     /// A limit of the cluster is reached.
     #[error("limit reached: {0}")]
     Limit(String),
-    /// No master is ready to own a tablet.
+    /// No master is ready to own a tablet. Nothing was changed, and the sender repeats the request.
     #[error("no master is ready")]
     NoMaster,
     /// This ServerId was declared crashed: the process must stop, and may enlist under a new id.

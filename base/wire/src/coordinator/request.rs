@@ -79,7 +79,8 @@ pub enum Request {
         /// Makes retries safe.
         once: Option<Once>,
     },
-    /// Remove a table and all that is in it. Answered when every owner has confirmed.
+    /// Remove a table and all that is in it. Answered when every owner has confirmed. While a tablet
+    /// is down, it gets [`Refused::NoMaster`](super::Refused), as `ReplaceTables` does.
     DropTable {
         name: String,
         /// Makes retries safe.
@@ -249,13 +250,21 @@ pub enum Request {
     Successor(TableId),
     /// How much more data the cluster takes.
     Headroom,
+    /// Drop a table without settling its transactions, which may tear them. It works while tablets are down, and
+    /// ends a drop that waits.
+    ForceDrop(TableId),
+    /// [`Request::ReplaceTables`], which drops the old tables as [`Request::ForceDrop`] does.
+    ForceReplace(Vec<(TableId, String)>),
 }
 
 impl Request {
     /// The lowest version that this build speaks, and that has this request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        ProtocolVersion::OLDEST
+        match self {
+            Self::ForceDrop(_) | Self::ForceReplace(_) => ProtocolVersion::V20,
+            _ => ProtocolVersion::OLDEST,
+        }
     }
 
     /// Whether a peer of this role may send the request. `Unknown` is a trusted peer without an id,
@@ -289,6 +298,8 @@ impl Request {
             | Self::SetEviction { .. }
             | Self::RenameTables(_)
             | Self::ReplaceTables(_)
+            | Self::ForceDrop(_)
+            | Self::ForceReplace(_)
             | Self::BeginMove { .. }
             | Self::SetDraining { .. }
             | Self::SetBalancing(_)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::checkup::{Checkup, Vitals};
 use ramkeep_wire::order::{OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
-use ramkeep_wire::{Ballot, ListVersion, LogPosition, Micros, ServerId, TableId};
+use ramkeep_wire::{Ballot, ListVersion, LogPosition, MapVersion, Micros, ServerId, TableId};
 
 use super::{Coordinator, LeaderState};
 use crate::command::Command;
@@ -143,7 +143,13 @@ impl Coordinator {
                 let taken = recovered.iter().map(|tablet| tablet.range).zip(positions);
                 self.tablets_taken(server, OrderTask::TakeRecovered, taken);
             }
-            (OrderCommand::DropTables(tables), OrderReply::Done) => {
+            (OrderCommand::CloseTablets { map, .. }, OrderReply::Closed(tablets)) => {
+                self.tablets_closed(server, tablets, *map);
+            }
+            (
+                OrderCommand::DropTables(tables) | OrderCommand::DiscardTables(tables),
+                OrderReply::Done,
+            ) => {
                 self.tables_dropped(server, tables);
             }
             (OrderCommand::UpdateServers(list), OrderReply::Done) => {
@@ -331,6 +337,18 @@ impl Coordinator {
             let taken = taken.into_iter().collect();
             let origin = Origin::Confirmed(owner, task, fresh);
             self.propose(&Command::TabletsTaken { owner, taken }, origin);
+        }
+    }
+
+    /// Handles an owner's confirmation that it has closed these tablets of map version `map`.
+    fn tablets_closed(&mut self, owner: ServerId, tablets: Vec<TabletGrant>, map: MapVersion) {
+        let pieces = tablets.into_iter().collect();
+        let fresh = self.leader.tasks.confirmed(self.now, owner, OrderTask::Close, &pieces);
+        self.dirty = true;
+        if !fresh.is_empty() {
+            let tablets = fresh.iter().copied().collect();
+            let origin = Origin::Confirmed(owner, OrderTask::Close, fresh);
+            self.propose(&Command::TabletsClosed { owner, tablets, map }, origin);
         }
     }
 

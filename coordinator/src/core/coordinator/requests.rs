@@ -111,6 +111,8 @@ impl Coordinator {
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
             | Request::ReplaceTables(_)
+            | Request::ForceDrop(_)
+            | Request::ForceReplace(_)
             | Request::SetDomain { .. }
             | Request::BeginMove { .. }
             | Request::SetDraining { .. }
@@ -174,6 +176,8 @@ impl Coordinator {
             }
             Request::RenameTables(names) => Command::RenameTables(names),
             Request::ReplaceTables(names) => Command::ReplaceTables(names),
+            Request::ForceDrop(table) => Command::ForceDrop(table),
+            Request::ForceReplace(names) => Command::ForceReplace(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
@@ -212,8 +216,8 @@ impl Coordinator {
     }
 
     pub(super) fn create_table(&mut self, token: u64, name: String, by: Principal) {
-        let known = self.state.tables().by_name(&name);
-        match known.map(|record| (record.dropping.is_some(), record.table.table)) {
+        let tables = self.state.tables();
+        match tables.by_name(&name).map(|record| (tables.is_ending(record), record.table.table)) {
             None if !self.state.tables().has_ids_left() => {
                 self.refuse(token, Refused::Limit("ids for tables".into()));
             }

@@ -73,7 +73,9 @@ fn reveals_decisions(command: &OrderCommand) -> bool {
             | OrderCommand::ChangeServers(_)
             | OrderCommand::TakeTablets(_)
             | OrderCommand::TakeRecovered(_)
+            | OrderCommand::CloseTablets { .. }
             | OrderCommand::DropTables(_)
+            | OrderCommand::DiscardTables(_)
             | OrderCommand::Move(_)
     )
 }

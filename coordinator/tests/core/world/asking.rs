@@ -161,6 +161,9 @@ pub fn done(command: &OrderCommand) -> OrderReply {
         OrderCommand::TakeRecovered(recovered) => {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
+        OrderCommand::CloseTablets { tablets, .. } => {
+            OrderReply::Closed(tablets.iter().map(|tablet| tablet.range).collect())
+        }
         OrderCommand::Checkup(checkup) => crate::healthy_vitals(checkup),
         OrderCommand::Mirror(part) => OrderReply::Mirrored(MirrorProgress {
             received: part.offset + part.bytes.len() as u64,

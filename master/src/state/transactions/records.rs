@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::limits::MAX_COMMIT_GRACE_PERIOD;
+use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId, weight};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
 
@@ -258,6 +259,15 @@ impl Records {
             self.closing.extend(tables);
         }
         !are_left
+    }
+
+    /// Blocks new locks in a table until it is dropped.
+    pub(crate) fn block_locks(&mut self, table: TableId) {
+        self.closing.insert(table);
+    }
+
+    pub(crate) fn has_any_in(&self, range: &TabletGrant) -> bool {
+        self.known.range(span(range.table, range.first, range.last)).next().is_some()
     }
 
     pub(crate) fn drop_table(&mut self, table: TableId) {

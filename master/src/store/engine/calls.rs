@@ -13,6 +13,7 @@ use std::time::Duration;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Status};
 use ramkeep_wire::entry::{Completion, NewEntry};
+use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
 
@@ -220,6 +221,26 @@ impl Store {
         let are_closed = self.writer().transactions.records.close_tables(tables, &self.tablets());
         planted::hook!(DROP_IGNORES_LOCKS => return true);
         are_closed
+    }
+
+    /// Blocks new locks in the tables of these tablets. Returns the tablets that have no record
+    /// (rule `close-before-dropping`).
+    ///
+    /// A tablet that this master does not serve yet is left out, because a replay or a move may still bring its
+    /// records. Only a new tablet has none to bring.
+    pub fn close_tablets(&self, tablets: &[RecoveredTablet]) -> Vec<TabletGrant> {
+        let records = &mut self.writer().transactions.records;
+        let served = self.tablets();
+        let mut closed = Vec::new();
+        for &RecoveredTablet { range, takeover } in tablets {
+            records.block_locks(range.table);
+            let is_complete = takeover == LogPosition::ZERO
+                || served.owns_range(range.table, range.first, range.last);
+            if is_complete && !records.has_any_in(&range) {
+                closed.push(range);
+            }
+        }
+        closed
     }
 
     /// Looks up a participant's lock or commit record.

@@ -297,11 +297,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 
 fn without_a_master(command: &OrderCommand) -> OrderReply {
     match command {
-        OrderCommand::Probe | OrderCommand::DropTables(_) | OrderCommand::UpdateServers(_) => {
-            OrderReply::Done
-        }
+        OrderCommand::Probe
+        | OrderCommand::DropTables(_)
+        | OrderCommand::DiscardTables(_)
+        | OrderCommand::UpdateServers(_) => OrderReply::Done,
         OrderCommand::TakeTablets(_)
         | OrderCommand::TakeRecovered(_)
+        | OrderCommand::CloseTablets { .. }
         | OrderCommand::Move(_)
         | OrderCommand::Offer { .. }
         | OrderCommand::OfferHot { .. }
