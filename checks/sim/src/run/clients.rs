@@ -38,6 +38,8 @@ pub(super) struct RunClients {
     old: (Rng, u64),
     /// The stream for tellers, if clients have them.
     pub(super) tellers: Option<Rng>,
+    /// Whether their transactions also write to a table that is dropped again and again.
+    pub(super) keep_journal: bool,
 }
 
 impl RunClients {
@@ -66,6 +68,7 @@ impl RunClients {
             tables: *more.choose(&[1, 1, 2, 5]),
             more,
             tellers: None,
+            keep_journal: false,
             old: (rng.fork(12), if mixed { 40 } else { 0 }),
             rng,
         }
@@ -118,7 +121,7 @@ impl RunClients {
 
     fn add_teller(&mut self, world: &mut World, machine: usize, jobs: u64) {
         if let Some(rng) = &self.tellers {
-            let new = Teller::new(rng.fork(self.next.into()), jobs);
+            let new = Teller::new(rng.fork(self.next.into()), jobs, self.keep_journal);
             world.with_teller(machine, |teller| *teller = Some(new));
         }
     }

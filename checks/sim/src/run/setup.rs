@@ -114,6 +114,7 @@ impl Run {
             client_pool.expect_losses();
         }
         client_pool.tellers = super::transactions::draw(options);
+        client_pool.keep_journal = super::transactions::drops_tables(options);
         let clients = client_pool.start_all(&mut world);
         let admins = add_admins(&mut rng, &mut world);
         if let Some(standbys) = standbys.as_mut().filter(|_| !is_gentle) {

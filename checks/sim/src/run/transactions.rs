@@ -21,6 +21,11 @@ pub(super) fn draw(options: Options) -> Option<Rng> {
     (is_drawn || options.transactions).then_some(rng)
 }
 
+/// Whether tables are dropped beside the transactions. Only a cluster of version 20 settles them first.
+pub(super) fn drops_tables(options: Options) -> bool {
+    options.seed >= FIRST_SEED && options.seed.is_multiple_of(2) && !options.mixed
+}
+
 /// Whether a living master has a lock or a commit record.
 fn has_records(world: &World, state: &State) -> bool {
     let masters = inspect::live_masters(world, state).into_iter();

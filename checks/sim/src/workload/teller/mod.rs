@@ -28,6 +28,12 @@ const MAP_POLL: Duration = Duration::from_millis(300);
 const BY_KIND: &str = "kind";
 const BY_BALANCE: &str = "balance";
 
+/// A table that comes and goes while transactions write to it. Nobody reads it, but its drop must tear no transfer.
+/// The first one is older than the bank's tables, so it has the primary keys.
+const JOURNAL: &str = "bank-journal";
+/// The share of the jobs that drop the journal.
+const DROP_PERCENT: u64 = 3;
+
 type OpResult = Result<Outcome, Error>;
 
 /// What a teller does.
@@ -37,6 +43,8 @@ enum Job {
     Setup(usize),
     /// Makes or drops the index of the balances.
     Index(bool),
+    OpenJournal,
+    DropJournal,
     Transact(Box<Transacting>),
     Swap(Swap),
     List(Box<Listing>),
@@ -54,6 +62,7 @@ struct Desk<'a, 'c, L> {
     context: &'a mut Context<'c>,
     session: &'a mut ClientSession<L>,
     tables: &'a [TableId],
+    journal: Option<TableId>,
     call: CallId,
     deadline: Micros,
     begun: Vec<Result<OpId, NotStarted>>,
@@ -106,6 +115,9 @@ pub struct Teller {
     /// Transactions that come before them.
     scripted: Vec<Business>,
     tables: Vec<TableId>,
+    /// Whether it uses the [`JOURNAL`], and the journal that it has opened.
+    keeps_journal: bool,
+    journal: Option<TableId>,
     /// The requests of the setup that are done.
     set_up: usize,
     running: Option<RunningJob>,
@@ -120,13 +132,15 @@ impl Teller {
 
     /// A teller with this many random jobs.
     #[must_use]
-    pub fn new(mut rng: Rng, jobs: u64) -> Self {
+    pub fn new(mut rng: Rng, jobs: u64, keeps_journal: bool) -> Self {
         Self {
             think: *rng.choose(&[200, 5_000, 40_000]),
             rng,
             jobs,
             scripted: Vec::new(),
             tables: Vec::new(),
+            keeps_journal,
+            journal: None,
             set_up: 0,
             running: None,
             next_job: Micros(0),
@@ -185,8 +199,9 @@ impl Teller {
             };
         let call = session.open();
         let tables = self.tables.clone();
+        let journal = self.journal;
         let mut desk =
-            Desk { context, session, tables: &tables, call, deadline, begun: Vec::new() };
+            Desk { context, session, tables: &tables, journal, call, deadline, begun: Vec::new() };
         match self.step(&mut desk, &mut job, results) {
             Ok(JobStep::Waits) => {
                 self.running = Some(RunningJob { job, call, deadline, begun: desk.begun });
@@ -209,6 +224,16 @@ impl Teller {
             session.refresh_map();
             self.next_job = context.now + MAP_POLL;
             return None;
+        }
+        if self.keeps_journal && self.scripted.is_empty() {
+            let job = match self.journal {
+                None => Some(Job::OpenJournal),
+                Some(_) => self.rng.percent(DROP_PERCENT).then_some(Job::DropJournal),
+            };
+            if job.is_some() {
+                self.jobs -= 1;
+                return job;
+            }
         }
         if self.set_up < Self::SETUP {
             return Some(Job::Setup(self.set_up));
@@ -254,6 +279,21 @@ impl Teller {
                 self.set_up += usize::from(matches!(job, Job::Setup(_)));
                 Ok(JobStep::Done)
             }
+            Job::OpenJournal | Job::DropJournal if !results.is_empty() => {
+                self.journal = None;
+                if let Outcome::Answer(answer) = results.remove(0)?
+                    && let Answer::Table(table) = *answer
+                {
+                    self.journal = Some(table.table);
+                }
+                Ok(JobStep::Done)
+            }
+            Job::OpenJournal => {
+                Ok(desk.ask(Request::CreateTable { name: JOURNAL.to_owned(), once: None }))
+            }
+            Job::DropJournal => {
+                Ok(desk.ask(Request::DropTable { name: JOURNAL.to_owned(), once: None }))
+            }
             Job::Index(exists) => {
                 Ok(desk.set_index(BY_BALANCE, exists.then(|| by_field(BY_BALANCE))))
             }
@@ -275,8 +315,15 @@ impl Teller {
                 Job::List(listing) => listing.index == Some(BY_BALANCE),
                 _ => matches!(job, Job::Index(false)),
             },
+            Some(Error::TableNotFound) if matches!(job, Job::Transact(_)) => {
+                self.journal.take().is_some()
+            }
             Some(error) => {
-                error.is_safe_to_repeat() || matches!(job, Job::Setup(_) | Job::Index(_))
+                error.is_safe_to_repeat()
+                    || matches!(
+                        job,
+                        Job::Setup(_) | Job::Index(_) | Job::OpenJournal | Job::DropJournal
+                    )
             }
         };
         if !is_expected {

@@ -9,6 +9,8 @@ use crate::check::serial::{AttemptNumber, RecordedOutcome, is_fast};
 use crate::context::Context;
 use crate::workload::bank::{Account, Business, audit, dependencies, name};
 
+const JOURNAL_KEYS: u8 = 16;
+
 /// What the operations under way are for.
 #[derive(Debug)]
 enum AttemptStage {
@@ -93,6 +95,7 @@ impl Transacting {
         attempts.all[self.number].outcome = match &ended {
             Ok(()) => RecordedOutcome::Committed(stamp),
             Err(error) if error.is_safe_to_repeat() => RecordedOutcome::Aborted,
+            Err(Error::TableNotFound) => RecordedOutcome::Aborted,
             Err(_) => RecordedOutcome::Unknown,
         };
         if ended.is_ok() && self.business == Business::Audit {
@@ -145,7 +148,12 @@ impl Transacting {
         if !fetches.is_empty() {
             return Ok(self.begin(desk, AttemptStage::Reading, fetches));
         }
-        for (key, value) in self.business.changes(self.number, &self.read) {
+        let changes = self.business.changes(self.number, &self.read);
+        if let Some(journal) = desk.journal.filter(|_| !changes.is_empty()) {
+            let entry = NewObject { value: NewValue::Bytes(b""), ttl: None };
+            self.attempt.put(journal, &[self.number as u8 % JOURNAL_KEYS], Some(entry));
+        }
+        for (key, value) in changes {
             let bytes = value.as_deref().map(NewValue::Bytes);
             let object = bytes.map(|value| NewObject { value, ttl: None });
             self.attempt.put(desk.table(key), &name(key), object);
