@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use humantime::format_duration;
 use ramkeep_command_runtime::Size;
+use ramkeep_time_text::format_duration;
 use ramkeep_wire::coordinator::Settings;
 
 /// Each setting's flag, and its value as the flag takes it.
 pub(crate) fn flags(settings: &Settings) -> [(&'static str, String); 6] {
-    let time = |us: u32| format_duration(Duration::from_micros(us.into())).to_string();
+    let time = |us: u32| format_duration(Duration::from_micros(us.into()));
     [
         ("replicas", settings.replicas.to_string()),
         ("segment-size", Size(settings.segment_size.into()).to_string()),

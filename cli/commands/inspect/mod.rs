@@ -163,5 +163,5 @@ fn client_cells(client: &ClientName) -> [String; 2] {
 
 /// Whole seconds, as in `1h 5m 3s`.
 fn age(micros: u64) -> String {
-    humantime::format_duration(Duration::from_secs(micros / 1_000_000)).to_string()
+    ramkeep_time_text::format_duration(Duration::from_secs(micros / 1_000_000))
 }

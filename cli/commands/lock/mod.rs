@@ -36,6 +36,7 @@ use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::units::{duration, time_to_live};
 use ramkeep_command_runtime::{ConnectArgs, Failure, FailureKind, Printer};
 use ramkeep_command_runtime::{RelayedSignals, exit_by_sigint};
+use ramkeep_time_text::format_duration;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
@@ -205,7 +206,7 @@ impl LockArgs {
         }
         at.explain_write(taken).await?;
         let key = escaped(at.key);
-        let failure = match self.timeout.filter(|_| !self.no_wait).map(humantime::format_duration) {
+        let failure = match self.timeout.filter(|_| !self.no_wait).map(format_duration) {
             Some(time) => FailureKind::Timeout
                 .with_message(format_args!("the lock {key} was not free within --timeout {time}")),
             None => FailureKind::Rejected.with_message(format_args!("the lock {key} is not free")),

@@ -48,7 +48,7 @@ impl AbsenceWait {
     fn begin(&mut self, listed: &[PowerLoss], status: &ClusterStatus) -> Option<String> {
         let absent = absent_backups_text(listed, status).filter(|_| self.began.is_none())?;
         self.began = Some(Instant::now());
-        let timeout = humantime::format_duration(self.timeout);
+        let timeout = ramkeep_time_text::format_duration(self.timeout);
         Some(format!(
             "{absent}; start all servers or interrupt this command, or else the loss is accepted \
              in {timeout} (--wait-for-absent)"

@@ -38,7 +38,7 @@ pub(crate) struct CreateArgs {
 }
 
 fn write_delay(text: &str) -> Result<Duration, String> {
-    let most = humantime::format_duration(MAX_SNAPSHOT_WRITE_DELAY);
+    let most = ramkeep_time_text::format_duration(MAX_SNAPSHOT_WRITE_DELAY);
     match units::duration(text)? {
         delay if delay <= MAX_SNAPSHOT_WRITE_DELAY => Ok(delay),
         _ => Err(format!("at most {most} are allowed")),

@@ -83,7 +83,7 @@ impl Certificates {
         let object = |expiry: &CertificateExpiry| {
             json!({
                 "holder": expiry.holder,
-                "expires": humantime::format_rfc3339_seconds(expiry.at).to_string(),
+                "expires": ramkeep_time_text::format_rfc3339_seconds(expiry.at),
                 "expired": expiry.at < now,
                 "warning": expiry.warning(now),
             })

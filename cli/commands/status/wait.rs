@@ -19,7 +19,6 @@
 
 use std::time::{Duration, Instant};
 
-use humantime::format_duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use ramkeep_command_runtime::FailureKind::{NoCluster, NoQuorum, Timeout, Unavailable};
 use ramkeep_command_runtime::survey::view;
@@ -28,6 +27,7 @@ use ramkeep_monitor::ClusterView;
 use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_monitor::work_left::{Countdown, WorkLeft};
+use ramkeep_time_text::format_duration;
 use ramkeep_wire::coordinator::Request;
 
 use super::observation::{ClusterObservation, StatsSource};

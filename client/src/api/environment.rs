@@ -58,7 +58,7 @@ fn builder(variables: Variables<'_>) -> Result<Builder, Error> {
     let mut builder = credentials(variables)?.coordinators(coordinators(variables)?);
     if let Some(text) = text(variables, DEADLINE)? {
         let advice = |why| format!("write a duration as 200ms, 10s or 5min, not `{text}` ({why})");
-        let deadline = humantime::parse_duration(&text);
+        let deadline = ramkeep_time_text::parse_duration(&text);
         builder = builder.deadline(deadline.map_err(|why| config_error(DEADLINE, advice(why)))?);
     }
     if let Some(text) = text(variables, TRANSPORT)? {

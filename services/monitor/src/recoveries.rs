@@ -11,8 +11,6 @@ use crate::failures::named;
 
 /// The command that gives up all that a power failure cut off.
 pub const ACCEPT_POWER_LOSS: &str = "ramkeep recovery accept-power-loss";
-/// The last microsecond of the year 9999, the latest time that can be formatted.
-const MAX_TIME_US: u64 = 253_402_300_799_999_999;
 
 /// Formats a position for `--after`.
 fn position(at: LogPosition) -> String {
@@ -59,8 +57,8 @@ pub fn losses(status: &ClusterStatus) -> Vec<Value> {
 
 /// The time up to which a log has all acknowledged writes, in UTC.
 fn kept_until(loss: &PowerLoss) -> Option<String> {
-    let time = UNIX_EPOCH + Duration::from_micros(loss.kept_until_us?.min(MAX_TIME_US));
-    Some(humantime::format_rfc3339_millis(time).to_string())
+    let time = UNIX_EPOCH + Duration::from_micros(loss.kept_until_us?);
+    Some(ramkeep_time_text::format_rfc3339_millis(time))
 }
 
 /// Describes the interval that a power failure may have cut off a log.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
-use humantime::format_duration;
+use ramkeep_time_text::format_duration;
 
 use crate::failure::Failure;
 use crate::machine;
@@ -75,7 +75,7 @@ impl DiskArgs {
     /// The flags that differ from their defaults, each with its value.
     pub fn changed(&self) -> Vec<(&'static str, String)> {
         let usual = Self::default();
-        let time = |own: Duration, usual| (own != usual).then(|| format_duration(own).to_string());
+        let time = |own: Duration, usual| (own != usual).then(|| format_duration(own));
         let memory = self.replica_memory.map(|limit| match limit {
             SizeOrAuto::Auto => "auto".to_owned(),
             SizeOrAuto::Size(size) => size.0.to_string(),

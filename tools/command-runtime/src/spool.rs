@@ -94,7 +94,7 @@ fn formatted(level: Level, line: &str) -> Vec<u8> {
 fn as_json(level: Level, message: &str) -> Option<String> {
     IS_JSON.load(Ordering::Acquire).then(|| {
         let event = json!({
-            "timestamp": humantime::format_rfc3339_micros(SystemTime::now()).to_string(),
+            "timestamp": ramkeep_time_text::format_rfc3339_micros(SystemTime::now()),
             "level": level.as_str(),
             "fields": { "message": message },
             "target": "ramkeep",
@@ -203,7 +203,7 @@ impl DroppedLines {
 
     /// Formats the warning about these lines. It bypasses the log filter.
     fn report(self, output: &str) -> Vec<u8> {
-        let now = humantime::format_rfc3339_micros(SystemTime::now());
+        let now = ramkeep_time_text::format_rfc3339_micros(SystemTime::now());
         let lines = self.lines;
         let of_audit = self.of_audit;
         let pid = std::process::id();

@@ -81,7 +81,7 @@ impl fmt::Display for Size {
 
 /// Parses a duration, for clap.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
+    ramkeep_time_text::parse_duration(text)
         .map_err(|error| format!("write a duration as 200ms, 10s or 5min ({error})"))
 }
 
@@ -91,7 +91,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Parses the time over which a rate is measured, for clap.
 pub fn interval(text: &str) -> Result<Duration, String> {
     let interval = duration(text)?;
-    let min = humantime::format_duration(MIN_INTERVAL);
+    let min = ramkeep_time_text::format_duration(MIN_INTERVAL);
     let advice = || format!("at least {min} are needed");
     (interval >= MIN_INTERVAL).then_some(interval).ok_or_else(advice)
 }
@@ -99,7 +99,7 @@ pub fn interval(text: &str) -> Result<Duration, String> {
 /// Parses a time to live, for clap.
 pub fn time_to_live(text: &str) -> Result<Duration, String> {
     let ttl = duration(text)?;
-    let max = humantime::format_duration(MAX_TTL);
+    let max = ramkeep_time_text::format_duration(MAX_TTL);
     let advice = || format!("at most {max} are allowed; an object without a time to live stays");
     (ttl <= MAX_TTL).then_some(ttl).ok_or_else(advice)
 }

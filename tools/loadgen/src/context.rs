@@ -62,5 +62,5 @@ fn machine() -> Value {
 }
 
 fn timestamp(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time.max(SystemTime::UNIX_EPOCH)).to_string()
+    ramkeep_time_text::format_rfc3339_seconds(time)
 }

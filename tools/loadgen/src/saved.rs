@@ -123,7 +123,7 @@ fn is_saved_run(path: &Path) -> bool {
 /// Why the runs do not look like separate loads at the same time, if they do not.
 fn doubt_of_merge(all: &[RunSeries]) -> Option<String> {
     let start = |run: &RunSeries| {
-        humantime::parse_rfc3339(run.context.get("settings")?["started_at"].as_str()?).ok()
+        ramkeep_time_text::parse_rfc3339(run.context.get("settings")?["started_at"].as_str()?)
     };
     let starts = all.iter().filter_map(start);
     let apart = starts.clone().max()?.duration_since(starts.min()?).ok()?.as_secs_f64();

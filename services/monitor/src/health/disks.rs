@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use humantime::format_duration;
+use ramkeep_time_text::format_duration;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::disk::{DiskLimit, DiskReport, DiskState};
 
@@ -97,7 +97,7 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
 }
 
 fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {
-    let time = |us| format_duration(Duration::from_micros(us)).to_string();
+    let time = |us| format_duration(Duration::from_micros(us));
     let limit = disk.limited_by?;
     let (aim, value) = match limit {
         DiskLimit::SyncEvery => ("each write is synced within", time(disk.sync_every_us)),

@@ -30,9 +30,9 @@ impl RunId {
     pub(super) fn after(newest: Option<&Self>) -> Result<Self, Error> {
         let earliest = newest.and_then(Self::started);
         let earliest = earliest.map_or(SystemTime::UNIX_EPOCH, |at| at + Duration::from_millis(1));
-        let time = humantime::format_rfc3339_millis(SystemTime::now().max(earliest));
+        let time = ramkeep_time_text::format_rfc3339_millis(SystemTime::now().max(earliest));
         let random = getrandom::u32().map_err(|why| Error::io("draw", "a random id", why))?;
-        let time = time.to_string().replace(['-', ':', '.'], "");
+        let time = time.replace(['-', ':', '.'], "");
         Ok(Self(format!("{time}-{random:08x}")))
     }
 
@@ -52,7 +52,7 @@ impl RunId {
         let date = [&id[..4], &id[4..6], &id[6..11]];
         let time = [&id[11..13], &id[13..15]];
         let text = format!("{}:{}.{}", date.join("-"), time.join(":"), &id[15..19]);
-        humantime::parse_rfc3339(&text).ok()
+        ramkeep_time_text::parse_rfc3339(&text)
     }
 }
 

@@ -195,7 +195,7 @@ impl Manifest {
         Self {
             format: FORMAT,
             cluster: Hex(cut.cluster.0),
-            time: humantime::format_rfc3339_millis(time).to_string(),
+            time: ramkeep_time_text::format_rfc3339_millis(time),
             hash_seed: Hex(cut.hash_seed.0),
             tables,
             left_out,

@@ -4,9 +4,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use humantime::format_duration;
 use ramkeep_cluster::Planned;
 use ramkeep_rpc::PollMode;
+use ramkeep_time_text::format_duration;
 use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::limits::MAX_REPLICAS;
 
@@ -96,9 +96,9 @@ impl ClusterSettingArgs {
                 "--min-replicas",
                 self.min_replicas.or(default).map(|count| count.to_string()),
             )
-            .flag("--lease", format_duration(self.lease).to_string())
-            .flag("--suspect-after", format_duration(self.suspicion.suspect_after).to_string())
-            .flag("--backup-wait", format_duration(self.backup_wait).to_string());
+            .flag("--lease", format_duration(self.lease))
+            .flag("--suspect-after", format_duration(self.suspicion.suspect_after))
+            .flag("--backup-wait", format_duration(self.backup_wait));
     }
 }
 
@@ -141,7 +141,7 @@ impl ResourceArgs {
             .switch("--prefault", self.prefault);
         // The server may be of a release that lacks these flags.
         if units::duration(DEFAULT_SCRUB_INTERVAL) != Ok(self.scrub_every) {
-            server.flag("--scrub-every", format_duration(self.scrub_every).to_string());
+            server.flag("--scrub-every", format_duration(self.scrub_every));
         }
         if DEFAULT_STANDBY_FROM.parse() != Ok(self.standby_from) {
             let from = self.standby_from.0.map_or("never".to_owned(), |bytes| bytes.to_string());

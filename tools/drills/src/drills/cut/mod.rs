@@ -303,7 +303,7 @@ impl Cut {
             CutLink::Server => "a server from another",
             CutLink::Coordinator => "the leader from all",
         };
-        let time = humantime::format_duration(self.time);
+        let time = ramkeep_time_text::format_duration(self.time);
         let way = match self.way {
             CutDirection::Both => "both ways",
             CutDirection::Out => "what it sends",

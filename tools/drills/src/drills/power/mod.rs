@@ -12,9 +12,9 @@ mod restart;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use humantime::format_duration;
 use paxos::rng::SplitMix;
 use ramkeep_command_runtime::{Failure, Size, units};
+use ramkeep_time_text::format_duration;
 use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::disk::{DiskLimit, DiskReport};
 

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use humantime::format_duration;
 use ramkeep_client::{Builder, Client};
 use ramkeep_cluster::Namespace;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::{CredentialArgs, Failure};
+use ramkeep_time_text::format_duration;
 
 /// The table of the workload.
 pub(crate) const TABLE: &str = "drill";

@@ -82,7 +82,7 @@ impl CertificateExpiry {
 
 /// Formats a time as in RFC 3339.
 pub(super) fn date(time: SystemTime) -> impl Display {
-    humantime::format_rfc3339_seconds(time)
+    ramkeep_time_text::format_rfc3339_seconds(time)
 }
 
 #[cfg(test)]

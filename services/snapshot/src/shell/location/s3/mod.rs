@@ -172,7 +172,8 @@ fn configured(
                 Key::Client(ClientConfigKey::Timeout) => limits.limits_uploads = false,
                 Key::Client(ClientConfigKey::ReadTimeout) => {
                     let wrong = |why| Error::Usage(format!("{name} is not a time like 30s: {why}"));
-                    limits.read_timeout = humantime::parse_duration(value).map_err(wrong)?;
+                    limits.read_timeout =
+                        ramkeep_time_text::parse_duration(value).map_err(wrong)?;
                 }
                 _ => {}
             }
