@@ -27,6 +27,7 @@ use crate::settings::Layers;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
+    ramkeep_memory::reset_child_signal();
     if Reaper::is_this_process() {
         return Reaper::serve();
     }

@@ -52,5 +52,5 @@ pub use peak::{RecentPeak, spare_under_writes};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};
-pub use signals::block_write_signals;
+pub use signals::{block_write_signals, reset_child_signal};
 pub use write_activity::WriteActivity;
