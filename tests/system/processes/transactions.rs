@@ -207,7 +207,7 @@ fn a_drop_ends_although_a_transaction_waits_for_a_crashed_server() {
 fn a_drop_beside_a_crash_waits_for_the_recovery_and_tears_nothing() -> Result<(), Error> {
     let cluster =
         harness::Cluster::start(&["--coordinators", "1", "--servers", "3", "--poll", "never"]);
-    let client = cluster.blocking_client().with_deadline(LONG_DEADLINE);
+    let client = BlockingClient::connect(&cluster.addresses).unwrap().with_deadline(LONG_DEADLINE);
     let [doomed, kept] = ["doomed", "kept"].map(|name| client.create_spread_table(name).unwrap());
     let victim = cluster.owners_of("doomed")[0];
     std::thread::scope(|scope| {
@@ -248,7 +248,7 @@ fn an_operator_forces_a_drop_whose_transactions_cannot_end() {
         "--poll",
         "never",
     ]);
-    let client = cluster.blocking_client().with_deadline(LONG_DEADLINE);
+    let client = BlockingClient::connect(&cluster.addresses).unwrap().with_deadline(LONG_DEADLINE);
     let doomed = client.create_table("doomed").unwrap();
     let down = client.create_spread_table("down").unwrap();
     (0..64_u8).for_each(|key| _ = down.write([key], "old").unwrap());
