@@ -286,6 +286,10 @@ pub enum Command {
     ForceDrop(TableId),
     /// [`Command::ReplaceTables`] without settling the transactions of the old tables.
     ForceReplace(Vec<(TableId, String)>),
+    /// [`Command::AcceptLoss`] of what a power failure cut off, if that tears no transaction.
+    AcceptPowerLoss(AcceptedLoss),
+    /// Records the data directory of a server.
+    SetDirectory { server: ServerId, path: String },
 }
 
 impl Command {
@@ -312,9 +316,11 @@ impl Command {
             | Self::BootstrapWithMinimum { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => *version,
-            Self::TabletsClosed { .. } | Self::ForceDrop(_) | Self::ForceReplace(_) => {
-                ProtocolVersion::V20
-            }
+            Self::TabletsClosed { .. }
+            | Self::ForceDrop(_)
+            | Self::ForceReplace(_)
+            | Self::AcceptPowerLoss(_)
+            | Self::SetDirectory { .. } => ProtocolVersion::V20,
             _ => ProtocolVersion::OLDEST,
         }
     }

@@ -143,6 +143,8 @@ pub const PROBE_PAUSE: Duration = Duration::from_millis(30);
 pub const MAX_REPLICAS: usize = 7;
 /// Longest table name, in bytes of UTF-8.
 pub const MAX_TABLE_NAME: usize = 255;
+/// Longest path of a server's data directory that the coordinators record, in bytes.
+pub const MAX_DIRECTORY_PATH: usize = 4_096;
 
 /// Whether a table name is valid: within its length, and without control characters or marks that
 /// change the direction of text.

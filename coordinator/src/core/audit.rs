@@ -126,6 +126,9 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Servers { .. }
         | Request::Status
         | Request::PowerLosses
+        | Request::LossRecords
+        | Request::Directories
+        | Request::SetDirectory { .. }
         | Request::Domains
         | Request::Copies
         | Request::Redundancy

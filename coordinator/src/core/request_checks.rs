@@ -7,7 +7,8 @@ use ramkeep_wire::limits::{MAX_REPLICAS, is_table_name};
 use ramkeep_wire::{Party, ServerId};
 
 use crate::state::{
-    State, check_change, check_enlist, check_loss, check_name, check_ranges, check_renames,
+    State, check_change, check_directory, check_enlist, check_loss, check_name, check_ranges,
+    check_renames,
 };
 
 /// Refuses oversized or malformed requests before they reach the journal.
@@ -31,6 +32,7 @@ pub(super) fn check_request(request: &Request) -> Result<(), Refused> {
         | Request::ForceReplace(names) => check_renames(names),
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
+        Request::SetDirectory { path, .. } => check_directory(path),
         Request::Block { who, .. } => check_name(who.name()),
         Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => {
             Err(Refused::Invalid(format!("{} backups for a segment", backups.len())))
@@ -53,7 +55,9 @@ pub(crate) fn check_sender(
         Request::Suspect { by, .. }
         | Request::SilentPeers { by, .. }
         | Request::Standbys { by, .. } => *by,
-        Request::SetDomain { server, .. } | Request::Leaving { server } => *server,
+        Request::SetDomain { server, .. }
+        | Request::SetDirectory { server, .. }
+        | Request::Leaving { server } => *server,
         Request::Enlist(enlist) | Request::EnlistAfter { request: enlist, .. } => {
             return may_enlist(state, proved, enlist);
         }

@@ -16,7 +16,7 @@
 use paxos::sessions::Admission;
 use ramkeep_wire::access::Holder;
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::coordinator::{Enlist, Refused, Settings};
+use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, LossKind, LossRecord, Refused, Settings};
 use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::Placement;
@@ -111,6 +111,7 @@ impl State {
             | Command::RaiseFloor { .. }
             | Command::Block { .. }
             | Command::SetDomain { .. }
+            | Command::SetDirectory { .. }
             | Command::SetMinReplicas { .. }
             | Command::ServerDiverged { .. }
             | Command::EndProbation { .. }
@@ -122,6 +123,7 @@ impl State {
             | Command::PartitionAdopted { .. }
             | Command::AdoptionEnded { .. }
             | Command::AcceptLoss { .. }
+            | Command::AcceptPowerLoss { .. }
             | Command::GiveUpPlan { .. }
             | Command::GiveBackPartition { .. } => self.apply_to_recoveries(command),
             Command::BeginMove { .. }
@@ -270,6 +272,9 @@ impl State {
             Command::SetDomain { server, ref name } => {
                 changed = domains.set(server, name, servers)?;
             }
+            Command::SetDirectory { server, ref path } => {
+                self.directories.set(server, path, servers)?;
+            }
             Command::SetMinReplicas(backups) => {
                 changed = degraded.set_min_replicas(backups, replicas, servers)?;
             }
@@ -341,6 +346,7 @@ impl State {
         for server in gone {
             self.servers.forget(server);
             self.domains.forget(server);
+            self.directories.forget(server);
         }
     }
 
@@ -526,16 +532,28 @@ impl State {
                 Changed::Nothing
             }
             Command::AcceptLoss(ref accepted) => {
-                let may_hide_takeover = self.may_hide_takeover(accepted.master);
-                if self.losses.accept(accepted, may_hide_takeover, &self.servers, &self.tables)? {
-                    self.give_up_plan(accepted.master);
-                }
-                Changed::Nothing
+                self.accept_loss(accepted, LossRecord::from(accepted).kind)?
+            }
+            Command::AcceptPowerLoss(ref accepted) => {
+                self.accept_loss(accepted, LossKind::PowerFailure)?
             }
             _ => unreachable!("this command is not about recoveries"),
         };
         self.announce(changed);
         Ok(Applied::Done)
+    }
+
+    fn accept_loss(&mut self, accepted: &AcceptedLoss, kind: LossKind) -> Result<Changed, Refused> {
+        let master = accepted.master;
+        let may_hide_takeover = self.may_hide_takeover(master);
+        let earlier = self.losses.record_of(master);
+        if self.losses.accept(accepted, may_hide_takeover, &self.servers, &self.tables)? {
+            if self.version >= ProtocolVersion::V20 {
+                self.losses.record(master, kind, earlier, &self.tables);
+            }
+            self.give_up_plan(master);
+        }
+        Ok(Changed::Nothing)
     }
 
     /// Gives the tablets of a replayed partition to their recovery master.

@@ -34,7 +34,7 @@ impl State {
     }
 
     /// A new part goes at the end, here and in [`Self::from_bytes`].
-    fn later_parts(&self) -> [Vec<u8>; 13] {
+    fn later_parts(&self) -> [Vec<u8>; 14] {
         [
             encode(&(&self.domains, &self.moves, &self.indexes)),
             encode(&self.tables.successors),
@@ -49,6 +49,7 @@ impl State {
             encode(&self.unsynced_logs),
             encode(&self.predecessors),
             encode(&self.tables.drops),
+            encode(&(&self.losses.records, &self.directories)),
         ]
     }
 
@@ -79,6 +80,7 @@ impl State {
         state.unsynced_logs = take_part(&mut rest)?;
         state.predecessors = take_part(&mut rest)?;
         state.tables.drops = take_part(&mut rest)?;
+        (state.losses.records, state.directories) = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;
         Ok(state)

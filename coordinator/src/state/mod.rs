@@ -20,6 +20,7 @@ mod adoptions;
 mod apply;
 mod clients;
 mod degraded;
+mod directories;
 mod diverged;
 mod domains;
 mod drops;
@@ -61,6 +62,7 @@ pub use adoptions::Adoption;
 pub use clients::ClientLeases;
 use degraded::DegradedWrites;
 pub(crate) use degraded::ShortHead;
+pub(crate) use directories::check_directory;
 pub use diverged::DivergedServers;
 pub(crate) use earlier::LAST_RELEASE_WITHOUT_MIRRORS;
 pub use losses::Losses;
@@ -131,6 +133,8 @@ pub struct State {
     unsynced_logs: Option<earlier::UnsyncedLogs>,
     #[serde(skip)]
     predecessors: replacing::Predecessors,
+    #[serde(skip)]
+    directories: directories::Directories,
 }
 
 impl State {
@@ -222,6 +226,12 @@ impl State {
     #[must_use]
     pub fn losses(&self) -> &Losses {
         &self.losses
+    }
+
+    /// The data directories of crashed backups that no live server has brought back.
+    #[must_use]
+    pub fn absent_directories(&self) -> Vec<(ServerId, String)> {
+        self.directories.absent(&self.servers)
     }
 
     /// The access rules for clients.

@@ -3,6 +3,7 @@
 mod adoptions;
 mod attempts;
 mod clients;
+mod directories;
 mod drops;
 mod many_tables;
 mod merges;

@@ -1,6 +1,7 @@
 //! Recoveries in the state: plans, attempts and new owners.
 
 use ramkeep_coordinator::limits::LOSSES_KEPT;
+use ramkeep_wire::coordinator::{LossKind, LossRecord, MAX_NAMED_TABLES};
 
 use super::*;
 
@@ -207,6 +208,51 @@ fn a_loss_is_accepted_only_of_a_log_that_is_waited_for_and_with_servers_that_are
     decide(&mut state, &accept(dead, &[c], &[4, 5], false));
     let lost = state.losses().of(dead).unwrap();
     assert_eq!(lost.segments, [SegmentId(4), SegmentId(5)]);
+}
+
+fn only_record(state: &State) -> LossRecord {
+    let restarted = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap();
+    let [record] = Vec::from_iter(restarted.losses().records()).try_into().unwrap();
+    record
+}
+
+#[test]
+fn the_record_of_a_loss_keeps_its_worst_kind_and_outlives_its_tables() {
+    let (mut state, master, ..) = crashed();
+    made(&mut state, "unharmed");
+    let loss = Loss { tail: Some(LogPosition(9)), ..Loss::default() };
+    let power_loss = Command::AcceptPowerLoss(AcceptedLoss { master, loss });
+    let record = |kind| LossRecord { master, kind, tables: vec!["t".into()], more_tables: 0 };
+    for (command, kind) in [
+        (power_loss.clone(), LossKind::PowerFailure),
+        (accept(master, &[], &[], true), LossKind::Tail),
+        (accept(master, &[], &[4], true), LossKind::Segments),
+        (power_loss, LossKind::Segments),
+    ] {
+        decide(&mut state, &command);
+        assert_eq!(only_record(&state), record(kind));
+    }
+    decide(&mut state, &Command::Fenced { server: master });
+    let table = state.tables().by_name("t").unwrap().table.table;
+    decide(&mut state, &Command::ForceDrop(table));
+    assert!(state.table(table).is_none());
+    assert_eq!(only_record(&state), record(LossKind::Segments));
+}
+
+#[test]
+fn the_record_of_a_loss_names_the_first_tables_and_counts_the_rest() {
+    let mut state = bootstrapped();
+    let master = up(&mut state, 1);
+    let names = Vec::from_iter((0..MAX_NAMED_TABLES + 3).map(|number| format!("t{number:02}")));
+    for name in names.iter().rev() {
+        let table = made(&mut state, name);
+        decide(&mut state, &taken(master, range(table, 0, u64::MAX)));
+    }
+    crash(&mut state, master);
+    decide(&mut state, &accept(master, &[], &[], true));
+    let record = only_record(&state);
+    assert_eq!(record.tables, names[..MAX_NAMED_TABLES]);
+    assert_eq!(record.more_tables, 3);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Recoveries that lack parts of a log, until a backup returns or an operator accepts the loss.
 
-use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Refused, Request};
+use ramkeep_wire::coordinator::{
+    AcceptedLoss, Answer, Loss, LossKind, LossRecord, Refused, Request,
+};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId, TableId};
 
 use super::recovery::{cast, is_lost};
@@ -97,6 +99,9 @@ fn an_operator_who_names_just_what_is_missing_brings_back_what_is_left() {
     let losses = world.status().losses;
     assert_eq!(losses.len(), 1);
     assert!(losses[0].master == m && losses[0].loss == right);
+    let tables = vec!["t".into()];
+    let record = LossRecord { master: m, kind: LossKind::Segments, tables, more_tables: 0 };
+    assert_eq!(world.answer(Request::LossRecords), Answer::LossRecords(vec![record]));
 }
 
 /// M's log is planned, and being replayed without end.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_coordinator_client::shell::Coordinators as Group;
 use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
-    Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
+    Answer, ClusterStatus, Domain, LossRecord, MappedTable, PowerLoss, Refused, Request, Response,
 };
 use ramkeep_wire::copies::{CopyCount, Redundancy};
 use ramkeep_wire::indexes::Indexes;
@@ -95,6 +95,29 @@ impl CoordinatorClient {
             Answer::PowerLossesMayTear { losses, opened } => {
                 Ok(PowerLosses { losses, opened: Some(opened) })
             }
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// The tables and the kind of each accepted loss. A cluster below version 20 knows no tables.
+    pub async fn loss_records(&self, status: &ClusterStatus) -> Result<Vec<LossRecord>, Failure> {
+        if status.losses.is_empty() || self.cluster_version() < ProtocolVersion::V20 {
+            return Ok(status.losses.iter().map(LossRecord::from).collect());
+        }
+        match self.ask(&Request::LossRecords).await?.answer {
+            Answer::LossRecords(records) => Ok(records),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// The data directories of crashed backups that no live server has brought back. A cluster below version 20
+    /// knows none.
+    pub async fn absent_directories(&self) -> Result<Vec<(ServerId, String)>, Failure> {
+        if self.cluster_version() < ProtocolVersion::V20 {
+            return Ok(Vec::new());
+        }
+        match self.ask(&Request::Directories).await?.answer {
+            Answer::Directories(directories) => Ok(directories),
             other => Err(Failure::unexpected(&other)),
         }
     }

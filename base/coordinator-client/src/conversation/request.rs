@@ -178,6 +178,8 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Status
             | Request::Counters
             | Request::PowerLosses
+            | Request::LossRecords
+            | Request::Directories
             | Request::Domains
             | Request::Copies
             | Request::Redundancy

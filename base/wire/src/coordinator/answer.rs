@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterStatus, Domain, FailureReport, GroupCounters, Headroom, ListChanges, MappedTable,
-    PowerLoss, ServerList, Settings, TabletMap,
+    ClusterStatus, Domain, FailureReport, GroupCounters, Headroom, ListChanges, LossRecord,
+    MappedTable, PowerLoss, ServerList, Settings, TabletMap,
 };
 use crate::access::Rights;
 use crate::attempts::HeldAttempt;
@@ -51,8 +51,8 @@ pub enum Answer {
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
-    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`. Also to `SilentPeers`,
-    /// `Standbys`, `Leaving` and `Recheck`.
+    /// `SetDraining`, `SetBalancing`, `BalanceOnce`, `SetIndex` and `SetDirectory`. Also to
+    /// `SilentPeers`, `Standbys`, `Leaving` and `Recheck`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -147,13 +147,20 @@ pub enum Answer {
     Successor(Option<TableId>),
     /// To `Headroom`: `None` while the leader cannot tell, as during a recovery.
     Headroom(Option<Headroom>),
+    /// To `LossRecords`, by master.
+    LossRecords(Vec<LossRecord>),
+    /// To `Directories`, by server. Of very many, only those of the newest servers are listed.
+    Directories(Vec<(ServerId, String)>),
 }
 
 impl Answer {
     /// The lowest version that this build speaks, and that has this answer.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
-        ProtocolVersion::OLDEST
+        match self {
+            Self::LossRecords(_) | Self::Directories(_) => ProtocolVersion::V20,
+            _ => ProtocolVersion::OLDEST,
+        }
     }
 
     /// Replaces the list changes in this answer by the whole server list, for a server that has the

@@ -48,3 +48,41 @@ pub struct PowerLoss {
     /// of a backup. `None` if no backup has recorded the time.
     pub kept_until_us: Option<u64>,
 }
+
+/// The most tables that a [`LossRecord`] names.
+pub const MAX_NAMED_TABLES: usize = 16;
+
+/// What an accepted loss may have cost. The worst kind comes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LossKind {
+    /// The latest writes before a power failure. No backup that may have more was absent, so transactions are
+    /// whole.
+    PowerFailure,
+    /// The latest writes, for another reason or while a backup was absent. A transaction may be torn.
+    Tail,
+    /// Segments, and so writes of any age. Removed keys and old values may be back, and a transaction may be torn.
+    Segments,
+}
+
+/// What the coordinators remember of the losses that were accepted for one master's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossRecord {
+    /// The crashed master.
+    pub master: ServerId,
+    /// The worst of its losses.
+    pub kind: LossKind,
+    /// The first [`MAX_NAMED_TABLES`] tables that waited for the log, by their names at that time, in order. Empty
+    /// if the loss was accepted below cluster version 20.
+    pub tables: Vec<String>,
+    /// The number of further tables.
+    pub more_tables: u32,
+}
+
+/// All that the loss itself tells. It names no tables, and does not show whether the power has failed.
+impl From<&AcceptedLoss> for LossRecord {
+    fn from(accepted: &AcceptedLoss) -> Self {
+        let has_segments = !accepted.loss.segments.is_empty();
+        let kind = if has_segments { LossKind::Segments } else { LossKind::Tail };
+        Self { master: accepted.master, kind, tables: Vec::new(), more_tables: 0 }
+    }
+}

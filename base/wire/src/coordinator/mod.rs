@@ -24,7 +24,7 @@ pub use failures::{
 };
 pub use headroom::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
-pub use loss::{AcceptedLoss, Loss, PowerLoss};
+pub use loss::{AcceptedLoss, Loss, LossKind, LossRecord, MAX_NAMED_TABLES, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};
 pub use request::{MAX_RENAMED, Once, Request, Symptom};
 pub use servers::{Enlist, Roles, ServerEntry, ServerList, ServerState};

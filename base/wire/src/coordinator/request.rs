@@ -255,6 +255,16 @@ pub enum Request {
     ForceDrop(TableId),
     /// [`Request::ReplaceTables`], which drops the old tables as [`Request::ForceDrop`] does.
     ForceReplace(Vec<(TableId, String)>),
+    /// The tables and the kind of each accepted loss that `Status` lists.
+    LossRecords,
+    /// A server names its data directory, so that an operator can find the directory after a crash.
+    SetDirectory {
+        server: ServerId,
+        /// At most [`MAX_DIRECTORY_PATH`](crate::limits::MAX_DIRECTORY_PATH) bytes.
+        path: String,
+    },
+    /// The directories of crashed backups that no live server has brought back.
+    Directories,
 }
 
 impl Request {
@@ -262,7 +272,11 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
-            Self::ForceDrop(_) | Self::ForceReplace(_) => ProtocolVersion::V20,
+            Self::ForceDrop(_)
+            | Self::ForceReplace(_)
+            | Self::LossRecords
+            | Self::SetDirectory { .. }
+            | Self::Directories => ProtocolVersion::V20,
             _ => ProtocolVersion::OLDEST,
         }
     }
@@ -279,6 +293,7 @@ impl Request {
             | Self::HeartbeatWithAccount(..)
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }
+            | Self::SetDirectory { .. }
             | Self::SilentPeers { .. }
             | Self::Standbys { .. }
             | Self::Leaving { .. }
@@ -313,6 +328,8 @@ impl Request {
             | Self::Domains
             | Self::Moves
             | Self::PowerLosses
+            | Self::LossRecords
+            | Self::Directories
             | Self::Indexes
             | Self::Copies
             | Self::Failures

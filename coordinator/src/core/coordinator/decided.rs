@@ -258,7 +258,11 @@ impl Coordinator {
                 self.reply_decided(token, Answer::MoveBegun(id));
             }
             (Ok(Applied::Table(table)), _) => self.wait(token, WaitCondition::Gone(table)),
-            (Ok(Applied::Done), Command::AcceptLoss(AcceptedLoss { master, loss })) => {
+            (
+                Ok(Applied::Done),
+                Command::AcceptLoss(accepted) | Command::AcceptPowerLoss(accepted),
+            ) => {
+                let AcceptedLoss { master, loss } = accepted;
                 let loss = describe_loss(loss);
                 tracing::warn!(%master, loss, "an operator has given up a part of a log");
                 self.reply_decided(token, Answer::Noted);

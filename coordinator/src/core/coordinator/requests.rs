@@ -87,6 +87,8 @@ impl Coordinator {
             Request::Status => self.answer_status(token),
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.answer_power_losses(token),
+            Request::LossRecords => self.answer_loss_records(token),
+            Request::Directories => self.answer_directories(token),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::Copies => self.answer_copies(token),
             Request::Redundancy => self.reply(token, Answer::Redundancy(self.redundancy())),
@@ -114,6 +116,7 @@ impl Coordinator {
             | Request::ForceDrop(_)
             | Request::ForceReplace(_)
             | Request::SetDomain { .. }
+            | Request::SetDirectory { .. }
             | Request::BeginMove { .. }
             | Request::SetDraining { .. }
             | Request::SetBalancing(_)
@@ -163,7 +166,7 @@ impl Coordinator {
                 let by = Principal { user, once };
                 Command::DropTable { name, by }
             }
-            Request::AcceptLoss(accepted) => Command::AcceptLoss(accepted),
+            Request::AcceptLoss(accepted) => self.recoveries.acceptance(&self.state, accepted),
             Request::ChangeAccess { change, once } => {
                 let by = Principal { user, once };
                 Command::ChangeAccess { change, by }
@@ -179,6 +182,7 @@ impl Coordinator {
             Request::ForceDrop(table) => Command::ForceDrop(table),
             Request::ForceReplace(names) => Command::ForceReplace(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
+            Request::SetDirectory { server, path } => Command::SetDirectory { server, path },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
             Request::SetMinReplicas(backups) => Command::SetMinReplicas(backups),
@@ -497,6 +501,14 @@ impl Coordinator {
             Ok(()) => self.propose_request(token, None, Request::AcceptLoss(accepted)),
             Err(why) => self.refuse(token, why),
         }
+    }
+
+    fn answer_loss_records(&mut self, token: u64) {
+        self.reply(token, Answer::LossRecords(self.state.losses().records().collect()));
+    }
+
+    fn answer_directories(&mut self, token: u64) {
+        self.reply(token, Answer::Directories(self.state.absent_directories()));
     }
 
     fn raise_version(&mut self, token: u64, version: ProtocolVersion) {

@@ -12,11 +12,12 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::{AcceptedLoss, Heartbeat};
 use ramkeep_wire::segment::LogKeys;
+use ramkeep_wire::{ProtocolVersion, ServerId};
 
+use super::Recoveries;
 use super::end::{CrashedLog, FoundEnd, UnknownEnd};
 use super::progress::{RecoveryProgress, SearchPhase};
 use super::queries::RecoveryRound;
@@ -203,7 +204,36 @@ impl RecoveryProgress {
             tracing::warn!(target: "audit", %master, absent = named("server", &loss.dead),
                 "a transaction may be torn: an absent server may have the only synced copy of a part");
         }
-        Some(Command::AcceptLoss(AcceptedLoss { master, loss }))
+        Some(self.acceptance(view.state, AcceptedLoss { master, loss }))
+    }
+
+    /// Whether only a power failure's loss is missing of this log, and accepting that loss tears no transaction.
+    ///
+    /// A commit waits until its locks are synced, but not for a slow, failed or missing disk. Only the crashed
+    /// master knew of such a disk. So any absent backup may have the only synced copy of a lock.
+    fn keeps_transactions_whole(&self, state: &State, master: ServerId) -> bool {
+        self.power_cut.is_some_and(|cut| !cut.awaits_backups)
+            && state.version_of_unsynced_log(master).is_none()
+    }
+
+    /// The command that accepts the missing part of this log.
+    fn acceptance(&self, state: &State, accepted: AcceptedLoss) -> Command {
+        let records_kinds = state.cluster_version() >= ProtocolVersion::V20;
+        if records_kinds && self.keeps_transactions_whole(state, accepted.master) {
+            Command::AcceptPowerLoss(accepted)
+        } else {
+            Command::AcceptLoss(accepted)
+        }
+    }
+}
+
+impl Recoveries {
+    /// The command for a loss that an operator accepts.
+    pub(in crate::core) fn acceptance(&self, state: &State, accepted: AcceptedLoss) -> Command {
+        match self.active.get(&accepted.master) {
+            Some(progress) => progress.acceptance(state, accepted),
+            None => Command::AcceptLoss(accepted),
+        }
     }
 }
 
