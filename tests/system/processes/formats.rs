@@ -350,6 +350,38 @@ fn a_heading_that_looks_like_a_row_in_any_column_is_named_unless_it_has_years() 
 }
 
 #[test]
+fn quotes_that_join_rows_are_named_with_every_delimiter() {
+    let load = Loader::start();
+    let ditto = "name,room,note\nann,12,\"\nbob,14,\"\ncy,15,new\n";
+    let inches = "name,size,n\n\"a cut-off title,1,1\nlamp,2,2\nscreen 27\",3,3\n";
+    for file in [ditto, inches] {
+        for (flags, delimiter) in [("", ","), ("", ";"), ("", "|"), (" --delimiter ¦", "¦")] {
+            let file = file.replace(',', delimiter);
+            let (done, _) = load.load(&format!("a.csv{flags}"), file.as_bytes());
+            assert!(done.stderr().contains("line 2: quotes join"), "{done:?}");
+        }
+        let (done, stored) = load.load("a.csv --quotes text", file.as_bytes());
+        assert_eq!((&*done.stderr(), stored.len()), ("", 3));
+    }
+    load.names("a.csv", "id,name\n1,\"two\nlines\"\n", &["two\nlines"], "");
+    load.names("a.csv --quotes csv", "id,name\n1,\"a\nb,c\"\n", &["a\nb,c"], "");
+    let wrapped = [("1", r#"{"id":"1","unit\nprice":"5"}"#)];
+    load.gives("a.csv", "id,\"unit\nprice\"\n1,5\n", &wrapped, "");
+}
+
+#[test]
+fn a_heading_that_is_repeated_is_stored_with_a_warning() {
+    let load = Loader::start();
+    for heading in ["id,name", "\u{feff}\"id\",\"name\"", "Name,ID"] {
+        let (done, stored) =
+            load.load("a.csv", format!("id,name\nx,a\n{heading}\ny,b\n").as_bytes());
+        assert!(done.stderr().contains("line 3: this row has the names of"), "{done:?}");
+        assert_eq!(stored.len(), 3);
+    }
+    load.names("a.csv", "id,name\n1,name\n", &["name"], "");
+}
+
+#[test]
 fn the_files_of_redis_are_refused_with_the_way_to_bring_them_in() {
     let load = Loader::start();
     let commands = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";

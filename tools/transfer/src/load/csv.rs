@@ -11,10 +11,11 @@ use ramkeep_wire::plural;
 
 use super::ambiguities::Ambiguities;
 use super::heading::{
-    DELIMITERS, SKIP_HINT, check_numbers, check_title, delimiter_of, is_totals, spaces_of,
+    DELIMITERS, SKIP_HINT, check_numbers, check_title, delimiter_of, is_totals, repeats_heading,
+    spaces_of,
 };
 use super::record::{Dialect, Field, Quotes, Spaces, SplitRecord};
-use super::text::{TextLine, TextLines};
+use super::text::TextLines;
 use super::tsv;
 
 /// Number of rows that are compared with the heading before any is stored.
@@ -177,6 +178,11 @@ impl CsvFile {
             if may_be_padded && record.fields[1..].iter().any(Field::is_padded) {
                 self.record_spaces(record.line, "a space after the delimiter");
             }
+            if repeats_heading(&record, &self.columns) {
+                let what = "this row has the names of the columns, and is stored; if it is a heading, \
+                            remove it";
+                self.ambiguities.record("repeated_heading", record.line, what);
+            }
             self.rows += 1;
             // Each row overwrites this, because sums stand only in the last row.
             self.totals = is_totals(&record).then_some(record.line);
@@ -206,8 +212,7 @@ impl CsvFile {
         let Some(record) = self.dialect.split(&mut self.lines, 0)? else {
             return Ok(None);
         };
-        if self.given.quotes.is_none() && self.dialect.delimiter == '\t' && self.joins_rows(&record)
-        {
+        if self.given.quotes.is_none() && self.joins_rows(&record) {
             let what = "quotes join lines that could each be a row; if the quotes are text, give \
                         --quotes text, else --quotes csv";
             self.ambiguities.record("joined_rows", record.line, what);
@@ -217,12 +222,12 @@ impl CsvFile {
     }
 
     /// Whether the next record spans several lines, of which the first and another could each be a
-    /// row.
+    /// row. Two ditto marks cause that, or a quote that is never closed and a later `27"`.
     fn joins_rows(&mut self, record: &SplitRecord) -> bool {
+        let columns = if self.columns.is_empty() { record.width() } else { self.columns.len() };
         let mut is_row = |at: usize| {
-            let line = self.lines.peek(at).ok().flatten();
-            let tabs = |line: &TextLine| line.bytes.split(|byte| *byte == b'\t').count();
-            line.is_some_and(|line| tabs(line) >= self.columns.len())
+            let text = self.lines.peek(at).ok().flatten().and_then(|line| line.text().ok());
+            text.is_some_and(|text| text.split(self.dialect.delimiter).count() >= columns)
         };
         record.lines > 1 && is_row(0) && (1..record.lines).any(is_row)
     }

@@ -175,6 +175,17 @@ fn column_of_data(heading: &SplitRecord, rows: &[SplitRecord]) -> Option<usize> 
     (0..shapes.len()).find(is_data)
 }
 
+/// Whether a row has all names of the columns, in any order. Files that are joined with `cat` leave
+/// such rows, and the first name may then follow a byte order mark, which hides its quotes.
+pub(super) fn repeats_heading(row: &SplitRecord, columns: &[String]) -> bool {
+    fn bare(text: &str) -> &str {
+        text.trim_matches(['\u{feff}', '"', ' '])
+    }
+    let has =
+        |name: &str| row.fields.iter().any(|field| bare(&field.text).eq_ignore_ascii_case(name));
+    columns.iter().all(|name| has(bare(name)))
+}
+
 /// Whether a row begins with a word that spreadsheets put before sums.
 pub(super) fn is_totals(row: &SplitRecord) -> bool {
     const LABELS: [&str; 4] = ["total", "totals", "grand total", "sum"];
