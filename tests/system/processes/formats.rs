@@ -382,6 +382,23 @@ fn a_heading_that_is_repeated_is_stored_with_a_warning() {
 }
 
 #[test]
+fn a_whole_file_that_becomes_one_row_or_plain_lines_says_so() {
+    let load = Loader::start();
+    let map = r#"{"type":"FeatureCollection","features":[{"id":1}]}"#;
+    load.gives("a.geojson", map, &[("1", map)], "stored as plain lines; give --format json");
+    load.gives("a.geojson", "{\n}", &[("1", "{"), ("2", "}")], "stored as plain lines");
+    load.gives("a.geojson --format json", map, &[("1", map)], "one row; to load its parts");
+    load.gives("a.geojson --format lines", map, &[("1", map)], "");
+    load.gives("a", format!("{map}\n{map}"), &[("1", map), ("2", map)], "");
+    let row = r#"{"id":7}"#;
+    load.gives("a.json", row, &[("1", row)], "the whole file is stored as one row");
+    load.gives("a.json --key id", row, &[("7", row)], "");
+    load.gives("a.jsonl", row, &[("1", row)], "");
+    let large = json!({ "features": [{ "shape": "x".repeat(1 << 20) }] }).to_string();
+    load.refuses("a.json", large, "jq -c '.features[]'", 0);
+}
+
+#[test]
 fn the_files_of_redis_are_refused_with_the_way_to_bring_them_in() {
     let load = Loader::start();
     let commands = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
@@ -406,8 +423,10 @@ fn the_advice_for_nested_rows_names_their_place() {
     let load = Loader::start();
     for (file, filter) in [
         (r#"{"n":1,"items":[{}]}"#, "'.items[]'"),
-        (r#"{"it's":[{}]}"#, "'.[] | arrays[]'"),
-        (r#"[{"items":[{}]}]"#, "'.[] | .items[]'"),
+        (r#"{"data":{"items":[{},{}]},"links":[{}]}"#, "'.data.items[]'"),
+        (r#"{"it's":[{}]}"#, r#"'."it\u0027s"[]'"#),
+        (r#"{"ann":{"room":12},"bob":{"room":14}}"#, "'to_entries[]'"),
+        (r#"[{"items":[{}]}]"#, "'.[].items[]'"),
         ("[[{}]]", "'.[][]'"),
     ] {
         let (done, _) = load.load("a.json", file.as_bytes());

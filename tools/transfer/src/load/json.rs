@@ -231,6 +231,16 @@ pub(super) fn jq_advice(filter: &str) -> String {
     )
 }
 
+/// The filter of `jq` that selects a field. It has no single quote, which would end the shell's quoting.
+pub(super) fn jq_field(name: &str) -> String {
+    let is_plain = name.starts_with(|ch: char| ch.is_ascii_alphabetic())
+        && name.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '_');
+    if is_plain {
+        return format!(".{name}");
+    }
+    format!(".{}", Value::from(name)).replace('\'', r"\u0027")
+}
+
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }

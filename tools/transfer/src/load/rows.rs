@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use encoding_rs::Encoding;
+use ramkeep_wire::limits::MAX_VALUE;
 use serde_json::Value;
 
 use super::ambiguities::Ambiguities;
@@ -128,10 +129,13 @@ impl ReadOptions {
     fn json_rows(&self, values: JsonRows, ambiguities: &Ambiguities) -> Result<Rows, String> {
         let mut values = values.peekable();
         let first = values.next().transpose()?;
+        let is_export =
+            first.as_ref().is_some_and(|row| self.is_export(&row.json, row.line, ambiguities));
         if let Some(first) = &first
+            && !is_export
             && values.peek().is_none()
         {
-            record_lone_value(first, ambiguities);
+            self.check_lone_value(first, ambiguities)?;
         } else if let Some(first) = first.as_ref().filter(|first| first.position.is_none())
             && first.json[0].is_object()
         {
@@ -141,9 +145,6 @@ impl ReadOptions {
             );
             ambiguities.record("format", first.line, &what);
         }
-        let first_json = first.as_ref().map(|row| (&row.json, row.line));
-        let is_export =
-            first_json.is_some_and(|(json, line)| self.is_export(json, line, ambiguities));
         let key = self.key_names().map(str::to_owned);
         let values = first.map(Ok).into_iter().chain(values);
         Ok(Box::new(values.map(move |value| {
@@ -158,6 +159,31 @@ impl ReadOptions {
                 None => format!("line {line}: {why}"),
             })
         })))
+    }
+
+    /// Records an ambiguity if a file's only value may hold the intended rows. Fails with the same
+    /// advice if the value is too large for a row.
+    fn check_lone_value(&self, row: &JsonRow, ambiguities: &Ambiguities) -> Result<(), String> {
+        let is_meant_as_row =
+            row.is_element || self.key.is_some() || self.format == Some(Format::Jsonl);
+        let advice = match longest_list(&row.json) {
+            Some((_, path)) if row.is_element => json::jq_advice(&format!(".[]{path}[]")),
+            Some(_) if row.json.is_array() => "give --format json".to_owned(),
+            Some((_, path)) => json::jq_advice(&format!("{path}[]")),
+            None if is_meant_as_row || !row.json.is_object() => return Ok(()),
+            None => json::jq_advice("to_entries[]"),
+        };
+        let advice = format!("to load its parts as rows, {advice}");
+        if row.bytes.len() > MAX_VALUE {
+            let line = row.line;
+            return Err(format!(
+                "line {line}: the whole file is one row, which may have at most {MAX_VALUE} bytes; \
+                 {advice}"
+            ));
+        }
+        let what = format!("the whole file is stored as one row; {advice}");
+        ambiguities.record("format", row.line, &what);
+        Ok(())
     }
 
     /// Whether a file that begins with `first` is an export. A near miss is recorded as an
@@ -186,15 +212,22 @@ impl ReadOptions {
             lines.consume(1);
         }
         if let Some(first) = lines.peek(0)? {
-            let json = serde_json::from_slice(&first.bytes);
-            if json.is_ok_and(|json| self.is_export(&json, first.number, ambiguities)) {
+            let line = first.number;
+            let json: Value = serde_json::from_slice(&first.bytes).unwrap_or_default();
+            if self.is_export(&json, line, ambiguities) {
                 return self.json_rows(json::of_lines(lines, None), ambiguities);
             }
             let mut tokens = first.bytes.iter().filter(|byte| !byte.is_ascii_whitespace());
-            if let (Some(b'['), None | Some(b'{')) = (tokens.next(), tokens.next()) {
-                let what = "the file begins like a JSON array, but is stored as plain lines; give \
-                            --format json for its elements, else --format lines";
-                ambiguities.record("format", first.number, what);
+            let begins_like_json = matches!(
+                (tokens.next(), tokens.next()),
+                (Some(b'['), None | Some(b'{')) | (Some(b'{'), None | Some(b'"'))
+            );
+            // If each line is an object, `--format json` gives the same rows.
+            let has_more = lines.peek(1).ok().flatten().is_some_and(|next| !next.bytes.is_empty());
+            if begins_like_json && self.key.is_none() && !(json.is_object() && has_more) {
+                let what = "the file begins like JSON, but is stored as plain lines; give --format \
+                            json for its values, else --format lines";
+                ambiguities.record("format", line, what);
             }
         }
         Ok(plain_rows(lines))
@@ -210,26 +243,14 @@ fn plain_rows(lines: TextLines) -> Rows {
     }))
 }
 
-/// Records an ambiguity if a file's only row holds a list of objects, which may be the intended
-/// rows.
-fn record_lone_value(row: &JsonRow, ambiguities: &Ambiguities) {
-    let is_list = |json: &Value| json[0].is_object();
-    let advice = match &row.json {
-        // The row is itself the only element of an array.
-        list if is_list(list) && row.is_element => json::jq_advice(".[][]"),
-        list if is_list(list) => "give --format json".to_owned(),
-        Value::Object(fields)
-            if let Some((name, _)) = fields.iter().find(|field| is_list(field.1)) =>
-        {
-            // Another name would need quotes for the shell and for jq.
-            let is_plain = name.starts_with(|ch: char| ch.is_ascii_alphabetic())
-                && name.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '_');
-            let filter = if is_plain { &format!(".{name}[]") } else { ".[] | arrays[]" };
-            let element = if row.is_element { ".[] | " } else { "" };
-            json::jq_advice(&format!("{element}{filter}"))
-        }
-        _ => return,
+/// The longest array of objects in a value, at any depth of fields: its length, and its path for `jq`.
+fn longest_list(json: &Value) -> Option<(usize, String)> {
+    if let Value::Array(list) = json {
+        return json[0].is_object().then(|| (list.len(), String::new()));
+    }
+    let in_field = |(name, field): (&String, &Value)| {
+        let (len, path) = longest_list(field)?;
+        Some((len, json::jq_field(name) + &path))
     };
-    let what = format!("the file is stored as one row; to load the objects in it, {advice}");
-    ambiguities.record("format", row.line, &what);
+    json.as_object()?.iter().filter_map(in_field).max_by_key(|(len, _)| *len)
 }
