@@ -10,10 +10,10 @@ use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_transfer::load::{
-    Format, GivenDialect, LoadOptions, LoadTotals, Quotes, ReadOptions, Spaces,
+    Format, GivenDialect, LoadOptions, LoadTotals, Quotes, ReadOptions, RowLayout, Spaces,
 };
 use ramkeep_wire::plural;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::terminal::{Activity, TerminalObserver};
 
@@ -64,9 +64,13 @@ pub(crate) struct LoadArgs {
     #[arg(long)]
     salvage: bool,
     /// The format of the file [default: by its extension, also before .gz: .csv, .tsv, .json,
-    /// .jsonl or .ndjson, else lines]
+    /// .jsonl or .ndjson, else lines, or csv with --columns]
     #[arg(long, value_parser = one_of(FORMATS))]
     format: Option<Format>,
+    /// The names of the columns of a CSV or TSV without a heading. To replace a heading, add
+    /// --skip-lines 1
+    #[arg(long, value_name = "NAME,...")]
+    columns: Option<String>,
     /// The columns or fields that make the key, or :line for the line's number (in a JSON array,
     /// the position) [default: a CSV's first column, else :line]
     #[arg(long, value_name = "COLUMN,...")]
@@ -77,7 +81,7 @@ pub(crate) struct LoadArgs {
     /// Leave out the first lines of the file, such as a title above the heading
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_lines: u64,
-    /// What separates a CSV's columns: one character, or tab [default: as in the heading]
+    /// What separates a CSV's columns: one character, or tab [default: as in the first line]
     #[arg(long, value_parser = delimiter)]
     delimiter: Option<char>,
     /// What quotes mean in a CSV or TSV [default: csv; in a TSV, as its rows show]
@@ -95,8 +99,11 @@ impl LoadArgs {
     pub(crate) async fn run(self, output: Printer) -> Result<(), Failure> {
         let dialect =
             GivenDialect { delimiter: self.delimiter, quotes: self.quotes, spaces: self.spaces };
+        let names = self.columns.iter().flat_map(|names| names.split(','));
+        let implied = self.columns.as_ref().map(|_| Format::Csv);
         let reading = ReadOptions {
-            format: self.format.or_else(|| Format::of(&self.file)),
+            format: self.format.or_else(|| Format::of(&self.file)).or(implied),
+            columns: names.map(|name| name.trim().to_owned()).collect(),
             key: self.key,
             encoding: self.encoding,
             skip_lines: self.skip_lines,
@@ -161,8 +168,14 @@ fn report(output: Printer, options: &LoadOptions, totals: &LoadTotals) -> Result
     let LoadTotals { rows, bytes, replaced, expired, .. } = *totals;
     let seconds = totals.elapsed.as_secs_f64();
     let rate = rows as f64 / seconds.max(1e-9);
+    let columns = match &totals.layout {
+        RowLayout::Columns { names, .. } => &names[..],
+        RowLayout::Json | RowLayout::PlainLines => &[],
+    };
     let mut json = json!({
         "table": table,
+        "columns": columns,
+        "plain_lines": totals.layout == RowLayout::PlainLines,
         "rows": rows,
         "replaced": replaced,
         "overwritten": totals.overwritten,
@@ -188,5 +201,22 @@ fn report(output: Printer, options: &LoadOptions, totals: &LoadTotals) -> Result
         plural::count(rows, "row"),
         plural::count(bytes, "byte")
     );
-    Ok(output.line(text, &json)?)
+    let lines = Vec::from_iter(layout_text(&totals.layout).into_iter().chain([text]));
+    Ok(output.line(lines.join("\n"), &json)?)
+}
+
+/// What the load has assumed, so that the user sees a row that was taken as a heading.
+fn layout_text(layout: &RowLayout) -> Option<String> {
+    match layout {
+        RowLayout::Json => None,
+        RowLayout::PlainLines => Some("no columns: the rows are plain lines".to_owned()),
+        RowLayout::Columns { names, .. } if names.is_empty() => {
+            Some("no columns: the file is empty".to_owned())
+        }
+        RowLayout::Columns { names, heading_line } => {
+            let source = heading_line.map_or("--columns".to_owned(), |line| format!("line {line}"));
+            let names = Vec::from_iter(names.iter().map(|name| Value::from(&**name).to_string()));
+            Some(format!("columns from {source}: {}", names.join(", ")))
+        }
+    }
 }

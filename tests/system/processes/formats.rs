@@ -183,7 +183,7 @@ fn a_short_row_is_refused_if_it_may_be_cut_off_or_have_another_delimiter() {
     let cut = "line 3: the heading has 3 fields, but this row has 2; the file ends here";
     load.refuses("a.csv", "a,b,c\n1,2,3\n4,5", cut, 1);
     load.refuses("a.csv", "a,b,c\n1,2\n4,5", cut, 1);
-    load.refuses("a.csv", "a,b\n1;2\n", "it has ';' where the heading has ','", 0);
+    load.refuses("a.csv", "a,b\n1;2\n", "it has ';', but the delimiter is ','", 0);
     load.gives("a.csv --delimiter ,", "a,b\n1;2\n", &[("1;2", r#"{"a":"1;2","b":""}"#)], "1 row");
     load.refuses("a.csv --key b", "a,b\n1\n", "line 2: the key has 0 bytes", 0);
 }
@@ -396,6 +396,58 @@ fn a_whole_file_that_becomes_one_row_or_plain_lines_says_so() {
     load.gives("a.jsonl", row, &[("1", row)], "");
     let large = json!({ "features": [{ "shape": "x".repeat(1 << 20) }] }).to_string();
     load.refuses("a.json", large, "jq -c '.features[]'", 0);
+}
+
+#[test]
+fn the_summary_shows_the_columns_that_were_used() {
+    let load = Loader::start();
+    for (line, file, shown, columns) in [
+        (
+            "a.csv",
+            "\nrent,1850\nfood,420\n",
+            r#"columns from line 2: "rent", "1850""#,
+            &["rent", "1850"][..],
+        ),
+        ("a.tsv", "a@b.org\nc@d.org\n", r#"columns from line 1: "a@b.org""#, &["a@b.org"]),
+        (
+            "a.csv",
+            "\"a\u{1b}\nb\",c\n",
+            r#"columns from line 1: "a\u001b\nb", "c""#,
+            &["a\u{1b}\nb", "c"],
+        ),
+        ("a --columns b,a", "1,2\n", r#"columns from --columns: "b", "a""#, &["b", "a"]),
+        ("a.txt", "id,name\n1,a\n", "no columns: the rows are plain lines", &[]),
+    ] {
+        let text = load.load(line, file.as_bytes()).0.stdout();
+        assert_eq!(text.lines().next(), Some(shown));
+        let summary = load.load(&format!("{line} --json"), file.as_bytes()).0.json();
+        assert_eq!(summary["columns"], json!(columns));
+        assert_eq!(summary["plain_lines"], columns.is_empty());
+    }
+}
+
+#[test]
+fn with_given_columns_the_first_line_is_a_row() {
+    let load = Loader::start();
+    for (line, file) in [
+        ("a.csv", "1,a\n2,b\n"),
+        ("a.txt", "\u{feff}\r\n1;a\r\n2;b\r\n"),
+        ("a.tsv", "1\ta\n2\tb\n"),
+        ("a.csv", "sep=:\n1:a\n2:b\n"),
+        ("a.csv --spaces trim", "1, a\n2, b\n"),
+        ("a.csv --skip-lines 1", "x,x\n1,a\n2,b\n"),
+    ] {
+        load.names(&format!("{line} --columns id,name"), file, &["a", "b"], "");
+    }
+    load.refuses("a.csv", "\nx,x\n1,a\n", "with --columns, and add --skip-lines 2", 0);
+    load.gives("a.csv --columns n,k --key k", "1,a\n", &[("a", r#"{"k":"a","n":"1"}"#)], "");
+    load.gives("a.csv --columns n", "a;b\n", &[("a;b", r#"{"n":"a;b"}"#)], "");
+    let heading = [("id", r#"{"id":"id"}"#)];
+    load.gives("a.csv --columns id", "id\n", &heading, "line 1: this row has the names");
+    load.refuses("a.csv --columns a,b", "1,2,3\n", "--columns has 2 fields, but this row has 3", 0);
+    for line in ["a.csv --columns a,a", "a.csv --columns a,", "a.json --columns a"] {
+        load.load(line, b"1\n").0.assert_failed(2, "--columns needs");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! 1. Columns have distinct names, and each row has one field for each column. A row that omits its
 //!    last columns gets empty fields, unless it may be cut off or have another delimiter.
 //! 2. A flag overrides detection, and suppresses the related ambiguity warning.
+//! 3. If the names of the columns are given, no line is taken as a heading.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -36,8 +37,10 @@ pub(super) struct CsvFile {
     dialect: Dialect,
     /// Whether the meaning of quotes in a TSV file is still to be detected.
     quotes_undecided: bool,
-    /// The names in the heading; none if the file is empty.
+    /// The given names, or those in the heading; none if the file is empty.
     pub(super) columns: Vec<String>,
+    /// The line on which the heading begins, if the file has one.
+    pub(super) heading_line: Option<u64>,
     /// The first rows, which are read with the heading.
     first: VecDeque<Result<SplitRecord, String>>,
     /// Number of rows read.
@@ -48,9 +51,11 @@ pub(super) struct CsvFile {
 }
 
 impl CsvFile {
-    /// Reads the heading, and detects the parts of the dialect that `given` does not set.
+    /// Reads the heading, unless there are `columns`. Detects the parts of the dialect that `given`
+    /// does not set.
     pub(super) fn open(
         lines: TextLines,
+        columns: Vec<String>,
         given: GivenDialect,
         is_tsv: bool,
         ambiguities: Ambiguities,
@@ -61,16 +66,20 @@ impl CsvFile {
             dialect: Dialect {
                 delimiter: ',',
                 quotes: given.quotes.unwrap_or(Quotes::Csv),
-                spaces: Spaces::Keep,
+                spaces: given.spaces.unwrap_or(Spaces::Keep),
             },
             quotes_undecided: false,
-            columns: Vec::new(),
+            columns,
+            heading_line: None,
             first: VecDeque::new(),
             rows: 0,
             totals: None,
             ambiguities,
         };
-        if let Some(heading) = file.heading(is_tsv)? {
+        if !file.columns.is_empty() {
+            file.detect_dialect(is_tsv)?;
+        } else if let Some(heading) = file.heading(is_tsv)? {
+            file.heading_line = Some(heading.line);
             // Blank cells on the right are a spreadsheet's padding, not columns.
             let names = heading.fields[..heading.width()].iter();
             file.columns = names.map(|name| name.text.clone()).collect();
@@ -94,23 +103,7 @@ impl CsvFile {
 
     /// The first record that is not blank.
     fn heading(&mut self, is_tsv: bool) -> Result<Option<SplitRecord>, String> {
-        while let Some(line) = self.lines.peek(0)? {
-            // Excel's way to name the delimiter.
-            if let Some(Ok(named)) = line.text()?.strip_prefix("sep=").map(str::parse) {
-                self.given.delimiter.get_or_insert(named);
-                self.lines.consume(1);
-                continue;
-            }
-            let found = match self.given.delimiter {
-                None if is_tsv => {
-                    Some(tsv::delimiter(&mut self.lines, self.dialect, &self.ambiguities)?)
-                }
-                None => delimiter_of(line)?,
-                given => given,
-            };
-            self.dialect.delimiter = found.unwrap_or(',');
-            self.quotes_undecided =
-                is_tsv && self.dialect.delimiter == '\t' && self.given.quotes.is_none();
+        while self.detect_dialect(is_tsv)? {
             let shown = spaces_of(&mut self.lines, self.dialect)?;
             self.dialect.spaces = self.given.spaces.unwrap_or(shown);
             if let Some(record) = self.split()?.filter(|record| record.width() > 0) {
@@ -120,13 +113,40 @@ impl CsvFile {
         Ok(None)
     }
 
+    /// Detects the delimiter from the next line that has text. Returns whether there is such a line.
+    fn detect_dialect(&mut self, is_tsv: bool) -> Result<bool, String> {
+        while let Some(line) = self.lines.peek(0)? {
+            // Excel's way to name the delimiter.
+            if let Some(Ok(named)) = line.text()?.strip_prefix("sep=").map(str::parse) {
+                self.given.delimiter.get_or_insert(named);
+            } else if !line.bytes.trim_ascii().is_empty() {
+                let found = match self.given.delimiter {
+                    // A row of one column shows no delimiter, whatever characters it has.
+                    None if self.columns.len() == 1 => is_tsv.then_some('\t'),
+                    None if is_tsv => {
+                        Some(tsv::delimiter(&mut self.lines, self.dialect, &self.ambiguities)?)
+                    }
+                    None => delimiter_of(line)?,
+                    given => given,
+                };
+                self.dialect.delimiter = found.unwrap_or(',');
+                self.quotes_undecided =
+                    is_tsv && self.dialect.delimiter == '\t' && self.given.quotes.is_none();
+                return Ok(true);
+            }
+            self.lines.consume(1);
+        }
+        Ok(false)
+    }
+
     fn check_names(&self, heading: &SplitRecord) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         if let Some(name) = self.columns.iter().find(|name| !seen.insert(*name)) {
             return Err(format!(
-                "line {}: two columns are named {name:?}; give each its own name, or if this is a row, \
-                 put a line with the names above it; {SKIP_HINT}",
-                heading.line
+                "line {}: two columns are named {name:?}; give each its own name with --columns, and \
+                 add --skip-lines {} unless this line is a row; {SKIP_HINT}",
+                heading.line,
+                heading.line + heading.lines as u64 - 1
             ));
         }
         let has_space = |name: &Field| !name.is_quoted && name.text.trim_matches(' ') != name.text;
@@ -249,25 +269,26 @@ impl CsvFile {
             && let Some(other) = DELIMITERS.into_iter().find(|other| field.text.contains(*other))
         {
             format!(
-                "it has {other:?} where the heading has {delimiter:?}; if that is text, give \
-                 --delimiter {delimiter:?}; {SKIP_HINT}"
+                "it has {other:?}, but the delimiter is {delimiter:?}; give the right one with \
+                 --delimiter; {SKIP_HINT}"
             )
         } else {
             return Ok(());
         };
-        Err(format!(
-            "line {}: the heading has {}, but this row has {}; {advice}",
-            record.line,
-            plural::count(self.columns.len(), "field"),
-            record.fields.len()
-        ))
+        Err(self.wrong_width(record.line, record.fields.len(), &advice))
+    }
+
+    /// Formats the error for a row whose number of fields is not that of the columns.
+    fn wrong_width(&self, line: u64, fields: usize, advice: &str) -> String {
+        let source = if self.heading_line.is_some() { "the heading" } else { "--columns" };
+        let expected = plural::count(self.columns.len(), "field");
+        format!("line {line}: {source} has {expected}, but this row has {fields}; {advice}")
     }
 
     /// Formats the error for a row with too many fields, with the likely causes.
     fn too_many_fields(&self, record: &SplitRecord) -> String {
         let line = record.line;
         let columns = self.columns.len();
-        let fields = record.width();
         let hides_quote = |field: &Field| field.is_padded() && field.text.trim().starts_with('"');
         let advice = if self.dialect.quotes == Quotes::Text {
             "quotes are read as text; if they enclose fields, give --quotes csv".to_owned()
@@ -279,15 +300,13 @@ impl CsvFile {
         };
         let title = if self.rows > 0 && (columns > 1 || self.rows >= FIRST_ROWS) {
             String::new()
+        } else if self.heading_line.is_none() {
+            "name every column; else ".to_owned()
         } else if !record.fields[0].text.contains(DELIMITERS) {
             format!("if this is the heading, give --skip-lines {}; else ", line - 1)
         } else {
             format!("{SKIP_HINT}; else ")
         };
-        let unit = if columns == 1 { "field" } else { "fields" };
-        format!(
-            "line {line}: the heading has {columns} {unit}, but this row has {fields}; \
-             {title}{advice}"
-        )
+        self.wrong_width(line, record.width(), &format!("{title}{advice}"))
     }
 }

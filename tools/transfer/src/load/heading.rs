@@ -95,8 +95,8 @@ pub(super) fn check_numbers(
             _ => format!("has a number in column {}", column + 1),
         };
         let what = format!(
-            "the heading {found}, and is not stored; if it is a row, put a line with the names of \
-             the columns above it"
+            "the heading {found}, and is not stored; if it is a row, name the columns with \
+             --columns"
         );
         ambiguities.record("heading", heading.line, &what);
     }

@@ -2,7 +2,9 @@
 //!
 //! Files come from spreadsheets, scripts and exports, and do not say how they were written. A load
 //! detects that while it streams the file. If two readings fit, it takes the likelier one and warns
-//! (`ambiguities`). If none fits, it stops at that line.
+//! (`ambiguities`). If none fits, it stops at that line. No rule tells every heading from a row, such as
+//! `rent,1850` from `country,2023`. So the summary shows the names that were used, and the user can give
+//! others.
 //!
 //! ```text
 //!  module            the first row of people.csv.gz
@@ -36,6 +38,7 @@ mod text;
 mod tsv;
 mod versioned;
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::time::{Duration, Instant};
 
@@ -48,7 +51,7 @@ pub use self::csv::GivenDialect;
 pub use self::record::{Quotes, Spaces};
 use self::row::Row;
 use self::rows::Rows;
-pub use self::rows::{Format, ReadOptions};
+pub use self::rows::{Format, ReadOptions, RowLayout};
 use self::store::{ExistingObjects, PlainLoad};
 use self::store_versioned::{VersionedLoad, reserve_versions};
 use crate::cluster_clock::ClusterClock;
@@ -70,8 +73,9 @@ pub struct LoadOptions {
     pub reading: ReadOptions,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LoadTotals {
+    pub layout: RowLayout,
     pub rows: usize,
     /// Bytes of keys and values.
     pub bytes: usize,
@@ -106,6 +110,16 @@ impl LoadOptions {
         {
             return Err("--delimiter needs --format csv");
         }
+        let columns = &reading.columns;
+        if !columns.is_empty() && !matches!(format, Some(Format::Csv | Format::Tsv)) {
+            return Err("--columns needs --format csv or tsv");
+        }
+        let distinct = BTreeSet::from_iter(columns.iter().filter(|name| !name.is_empty()));
+        if distinct.len() < columns.len() {
+            return Err(
+                "--columns needs a different name for each column, as in --columns id,name",
+            );
+        }
         let may_be_export =
             reading.key.is_none() && matches!(format, None | Some(Format::Json | Format::Jsonl));
         if self.keep_versions && !may_be_export {
@@ -131,7 +145,8 @@ impl LoadOptions {
     ) -> Result<LoadTotals, Failure> {
         let ambiguities = Ambiguities::default();
         let rows = self.rows(input, &ambiguities);
-        let (first, rest) = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
+        let (first, rest, layout) =
+            rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = connect.client().await?;
         // After a restore, the table would have only a part of this work.
         ramkeep_client::internal::ignore_restores(&client);
@@ -171,6 +186,7 @@ impl LoadOptions {
             reserved.map_err(|failure| failure.within(what).because("load the file again"))?;
         }
         Ok(LoadTotals {
+            layout,
             rows: totals.rows + large.expired,
             expired: large.expired,
             short_rows: ambiguities.short_rows(),
@@ -180,19 +196,20 @@ impl LoadOptions {
         })
     }
 
-    /// The first row, and the others.
+    /// The first row, the others, and their layout.
     fn rows(
         &self,
         input: Box<dyn Read + Send>,
         ambiguities: &Ambiguities,
-    ) -> Result<(Option<Row>, Rows), String> {
-        let mut rows = if self.keep_versions {
-            Box::new(versioned::rows(self.reading.lines(input)?, self.counters))
+    ) -> Result<(Option<Row>, Rows, RowLayout), String> {
+        let (mut rows, layout) = if self.keep_versions {
+            let rows: Rows = Box::new(versioned::rows(self.reading.lines(input)?, self.counters));
+            (rows, RowLayout::Json)
         } else {
             self.reading.rows(input, ambiguities)?
         };
         // The first row is parsed at once, so that a file of the wrong kind leaves no empty table.
-        Ok((rows.next().transpose()?, rows))
+        Ok((rows.next().transpose()?, rows, layout))
     }
 }
 

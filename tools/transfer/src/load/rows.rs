@@ -46,12 +46,28 @@ impl Format {
 /// The rows of an input, in order. An error names its line, and no row may be taken after it.
 pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>> + Send>;
 
+/// What a load has taken the rows of a file to be.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RowLayout {
+    /// JSON values, or the objects of an export.
+    #[default]
+    Json,
+    PlainLines,
+    Columns {
+        names: Vec<String>,
+        /// The line that gave the names, and so is not stored.
+        heading_line: Option<u64>,
+    },
+}
+
 /// How to parse a file. What is `None` is detected.
 #[derive(Debug, Default)]
 pub struct ReadOptions {
     pub format: Option<Format>,
     /// The columns or fields that make the key, with commas between them, or `:line`.
     pub key: Option<String>,
+    /// The names of the columns of a file without a heading. If there are none, it has a heading.
+    pub columns: Vec<String>,
     pub encoding: Option<&'static Encoding>,
     pub skip_lines: u64,
     pub dialect: GivenDialect,
@@ -63,30 +79,29 @@ impl ReadOptions {
         &self,
         file: impl Read + Send + 'static,
         ambiguities: &Ambiguities,
-    ) -> Result<Rows, String> {
+    ) -> Result<(Rows, RowLayout), String> {
         let skipped = self.skip_lines;
         let input = TextLines::after(decoded(file, self.encoding)?, skipped)?;
         let lines = |input| TextLines::new(input, skipped);
-        Ok(match self.format {
+        match self.format {
             Some(Format::Csv | Format::Tsv) => {
                 let is_tsv = self.format == Some(Format::Tsv);
                 self.csv_rows(CsvFile::open(
                     lines(input),
+                    self.columns.clone(),
                     self.dialect,
                     is_tsv,
                     ambiguities.clone(),
-                )?)?
+                )?)
             }
             Some(Format::Json) => {
                 let tolerant = self.key_names().is_none().then(|| ambiguities.clone());
-                self.json_rows(json::of_any_layout(input, skipped, tolerant)?, ambiguities)?
+                self.json_rows(json::of_any_layout(input, skipped, tolerant)?, ambiguities)
             }
-            Some(Format::Jsonl) => {
-                self.json_rows(json::of_lines(lines(input), None), ambiguities)?
-            }
-            Some(Format::Lines) => plain_rows(lines(input)),
-            None => self.unnamed_rows(lines(input), ambiguities)?,
-        })
+            Some(Format::Jsonl) => self.json_rows(json::of_lines(lines(input), None), ambiguities),
+            Some(Format::Lines) => Ok(plain_rows(lines(input))),
+            None => self.unnamed_rows(lines(input), ambiguities),
+        }
     }
 
     /// The lines of a file, without those that are to be skipped.
@@ -100,7 +115,7 @@ impl ReadOptions {
         self.key.as_deref().filter(|key| *key != LINE_KEY)
     }
 
-    fn csv_rows(&self, mut file: CsvFile) -> Result<Rows, String> {
+    fn csv_rows(&self, mut file: CsvFile) -> Result<(Rows, RowLayout), String> {
         let columns = file.columns.clone();
         let names: Vec<&str> = columns.iter().map(String::as_str).collect();
         let indexes = match self.key.as_deref() {
@@ -111,8 +126,9 @@ impl ReadOptions {
                 Some(indexes.map_err(|why| format!("{why}; {}", super::heading::SKIP_HINT))?)
             }
         };
+        let layout = RowLayout::Columns { names: columns.clone(), heading_line: file.heading_line };
         let records = std::iter::from_fn(move || file.record().transpose());
-        Ok(Box::new(records.map(move |record| {
+        let rows = records.map(move |record| {
             let (line, fields) = record?;
             let key = indexes.as_ref().map(|indexes| {
                 keys::joined(indexes.iter().map(|at| fields[*at].clone()).collect())
@@ -123,10 +139,15 @@ impl ReadOptions {
                 None => Row::at_position(line, value, line),
             };
             row.map_err(|why| format!("line {line}: {why}"))
-        })))
+        });
+        Ok((Box::new(rows), layout))
     }
 
-    fn json_rows(&self, values: JsonRows, ambiguities: &Ambiguities) -> Result<Rows, String> {
+    fn json_rows(
+        &self,
+        values: JsonRows,
+        ambiguities: &Ambiguities,
+    ) -> Result<(Rows, RowLayout), String> {
         let mut values = values.peekable();
         let first = values.next().transpose()?;
         let is_export =
@@ -147,7 +168,7 @@ impl ReadOptions {
         }
         let key = self.key_names().map(str::to_owned);
         let values = first.map(Ok).into_iter().chain(values);
-        Ok(Box::new(values.map(move |value| {
+        let rows = values.map(move |value| {
             let JsonRow { json, bytes, line, position, .. } = value?;
             let row = match &key {
                 _ if is_export => Row::exported(&json, line),
@@ -158,7 +179,8 @@ impl ReadOptions {
                 Some(position) => format!("line {line}, value {position}: {why}"),
                 None => format!("line {line}: {why}"),
             })
-        })))
+        });
+        Ok((Box::new(rows), RowLayout::Json))
     }
 
     /// Records an ambiguity if a file's only value may hold the intended rows. Fails with the same
@@ -207,7 +229,7 @@ impl ReadOptions {
         &self,
         mut lines: TextLines,
         ambiguities: &Ambiguities,
-    ) -> Result<Rows, String> {
+    ) -> Result<(Rows, RowLayout), String> {
         while lines.peek(0)?.is_some_and(|line| line.bytes.is_empty()) {
             lines.consume(1);
         }
@@ -234,13 +256,14 @@ impl ReadOptions {
     }
 }
 
-fn plain_rows(lines: TextLines) -> Rows {
+fn plain_rows(lines: TextLines) -> (Rows, RowLayout) {
     let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| line.bytes.is_empty()));
-    Box::new(lines.map(|line| {
+    let rows = lines.map(|line| {
         let line = line?;
         let row = Row::at_position(line.number, line.bytes, line.number);
         row.map_err(|why| format!("line {}: {why}", line.number))
-    }))
+    });
+    (Box::new(rows), RowLayout::PlainLines)
 }
 
 /// The longest array of objects in a value, at any depth of fields: its length, and its path for `jq`.

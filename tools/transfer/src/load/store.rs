@@ -109,7 +109,7 @@ impl<'a> PlainLoad<'a> {
             );
             ("replaced", message)
         });
-        Ok((self.totals, warning))
+        Ok((self.totals.clone(), warning))
     }
 
     fn count_parts(&mut self, parts: PartRows) {

@@ -48,8 +48,7 @@ impl QuotesTrial {
     }
 }
 
-/// Detects the delimiter from the next line, the heading. It is a tab, unless the file is a
-/// misnamed CSV.
+/// Detects the delimiter from the next line. It is a tab, unless the file is a misnamed CSV.
 pub(super) fn delimiter(
     lines: &mut TextLines,
     dialect: Dialect,
@@ -60,7 +59,7 @@ pub(super) fn delimiter(
         && trial(lines, Dialect { delimiter, ..dialect }, None).reach().iter().all(|fit| *fit > 1)
     {
         let what = format!(
-            "the heading has no tab, so {delimiter:?} separates the columns; for one column, give \
+            "this line has no tab, so {delimiter:?} separates the columns; for one column, give \
              --delimiter tab"
         );
         ambiguities.record("delimiter", line, &what);
