@@ -150,3 +150,17 @@ fn a_command_inherits_input_and_ignored_signals_and_may_leave_a_daemon() {
     assert!(!is_gone(daemon) && table.scan().count() == 0);
     send(daemon, Signal::KILL);
 }
+
+#[test]
+fn the_exit_code_is_that_of_the_command_however_sigchld_is_inherited() {
+    let (cluster, table) = add_table(single_server());
+    for inherited in ["--ignore-signal=CHLD", "--block-signal=CHLD"] {
+        let mut command = Command::new("env");
+        command.arg(inherited).arg(ramkeep().get_program());
+        command.args(["lock", "t", "k", "--coordinators", &cluster.coordinators]);
+        command.args(["--", "sh", "-c", "sleep 0.1; exit 42"]);
+        let mut holder = Supervised::start(&mut command).unwrap();
+        assert_eq!(exit_status(&mut holder).code(), Some(42), "{inherited}");
+        assert_eq!(table.scan().count(), 0);
+    }
+}
