@@ -478,6 +478,7 @@ fn the_advice_for_nested_rows_names_their_place() {
         (r#"{"data":{"items":[{},{}]},"links":[{}]}"#, "'.data.items[]'"),
         (r#"{"it's":[{}]}"#, r#"'."it\u0027s"[]'"#),
         (r#"{"ann":{"room":12},"bob":{"room":14}}"#, "'to_entries[]'"),
+        (r#"{"ann":{"room":12,"floor":3},"bob":{"pets":[{}]}}"#, "'to_entries[]'"),
         (r#"[{"items":[{}]}]"#, "'.[].items[]'"),
         ("[[{}]]", "'.[][]'"),
     ] {

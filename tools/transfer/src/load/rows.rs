@@ -188,10 +188,10 @@ impl ReadOptions {
     fn check_lone_value(&self, row: &JsonRow, ambiguities: &Ambiguities) -> Result<(), String> {
         let is_meant_as_row =
             row.is_element || self.key.is_some() || self.format == Some(Format::Jsonl);
-        let advice = match longest_list(&row.json) {
-            Some((_, path)) if row.is_element => json::jq_advice(&format!(".[]{path}[]")),
+        let advice = match main_list(&row.json) {
+            Some(path) if row.is_element => json::jq_advice(&format!(".[]{path}[]")),
             Some(_) if row.json.is_array() => "give --format json".to_owned(),
-            Some((_, path)) => json::jq_advice(&format!("{path}[]")),
+            Some(path) => json::jq_advice(&format!("{path}[]")),
             None if is_meant_as_row || !row.json.is_object() => return Ok(()),
             None => json::jq_advice("to_entries[]"),
         };
@@ -266,14 +266,16 @@ fn plain_rows(lines: TextLines) -> (Rows, RowLayout) {
     (Box::new(rows), RowLayout::PlainLines)
 }
 
-/// The longest array of objects in a value, at any depth of fields: its length, and its path for `jq`.
-fn longest_list(json: &Value) -> Option<(usize, String)> {
-    if let Value::Array(list) = json {
-        return json[0].is_object().then(|| (list.len(), String::new()));
+/// The path for `jq` to the array of objects that is the main part of a value, if there is one.
+///
+/// The search follows only the largest array or object at each level. A short list in some corner of
+/// the file would make the advice leave out most of the data.
+fn main_list(json: &Value) -> Option<String> {
+    if json.is_array() {
+        return json[0].is_object().then(String::new);
     }
-    let in_field = |(name, field): (&String, &Value)| {
-        let (len, path) = longest_list(field)?;
-        Some((len, json::jq_field(name) + &path))
-    };
-    json.as_object()?.iter().filter_map(in_field).max_by_key(|(len, _)| *len)
+    let nested =
+        json.as_object()?.iter().filter(|(_, field)| field.is_array() || field.is_object());
+    let (name, largest) = nested.max_by_key(|(_, field)| field.to_string().len())?;
+    Some(json::jq_field(name) + &main_list(largest)?)
 }
