@@ -78,19 +78,11 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::SetIndex { table, name, by, .. } => {
             index(name, by.as_ref(), &table_name(*table, state))
         }
-        Request::DropTable { name, .. } => format!("drop table {name}"),
-        Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
-        Request::RenameTables(names) => renames(names, state),
-        Request::ReplaceTables(names) => {
-            renames(names, state) + ", and drop the tables that have those names"
-        }
-        Request::ForceDrop(table) => {
-            format!("drop {}, and accept torn transactions", table_name(*table, state))
-        }
-        Request::ForceReplace(names) => {
-            renames(names, state)
-                + ", drop the tables that have those names, and accept torn transactions"
-        }
+        Request::DropTable { .. }
+        | Request::ForceDrop(_)
+        | Request::RenameTables(_)
+        | Request::ReplaceTables(_)
+        | Request::ForceReplace(_) => drop_or_rename(request, state),
         Request::AcceptLoss(AcceptedLoss { master, loss }) => {
             format!("accept what is lost of server {master}'s log: {}", describe_loss(loss))
         }
@@ -99,17 +91,12 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         }
         Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
         Request::HoldCrashes => "declare no crashes while the cluster stops".to_owned(),
-        Request::BeginMove { ranges, from, to } => {
-            format!("move {} from server {from} to server {to}", count(ranges.len(), "range"))
-        }
-        Request::SetDraining { server, drains: true } => format!("drain server {server}"),
-        Request::SetDraining { server, .. } => format!("undrain server {server}"),
-        Request::SetBalancing(true) => "turn balancing on".to_owned(),
         Request::SetMinReplicas(backups) => format!("set the minimum of replicas to {backups}"),
-        Request::SetTogether { name, is_together: true } => format!("keep table {name:?} together"),
-        Request::SetTogether { name, .. } => format!("spread table {name:?}"),
-        Request::BalanceOnce => "balance once".to_owned(),
-        Request::SetBalancing(false) => "turn balancing off".to_owned(),
+        Request::BeginMove { .. }
+        | Request::SetDraining { .. }
+        | Request::SetBalancing(_)
+        | Request::SetTogether { .. }
+        | Request::BalanceOnce => placement(request),
         Request::Enlist(_)
         | Request::EnlistAfter { .. }
         | Request::Moves
@@ -145,6 +132,41 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::SetDomain { .. }
         | Request::Counters => return None,
     })
+}
+
+fn drop_or_rename(request: &Request, state: &State) -> String {
+    match request {
+        Request::DropTable { name, .. } => format!("drop table {name}"),
+        Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
+        Request::RenameTables(names) => renames(names, state),
+        Request::ReplaceTables(names) => {
+            renames(names, state) + ", and drop the tables that have those names"
+        }
+        Request::ForceDrop(table) => {
+            format!("drop {}, and accept torn transactions", table_name(*table, state))
+        }
+        Request::ForceReplace(names) => {
+            renames(names, state)
+                + ", drop the tables that have those names, and accept torn transactions"
+        }
+        _ => unreachable!("this request neither drops nor renames"),
+    }
+}
+
+fn placement(request: &Request) -> String {
+    match request {
+        Request::BeginMove { ranges, from, to } => {
+            format!("move {} from server {from} to server {to}", count(ranges.len(), "range"))
+        }
+        Request::SetDraining { server, drains: true } => format!("drain server {server}"),
+        Request::SetDraining { server, .. } => format!("undrain server {server}"),
+        Request::SetBalancing(true) => "turn balancing on".to_owned(),
+        Request::SetTogether { name, is_together: true } => format!("keep table {name:?} together"),
+        Request::SetTogether { name, .. } => format!("spread table {name:?}"),
+        Request::BalanceOnce => "balance once".to_owned(),
+        Request::SetBalancing(false) => "turn balancing off".to_owned(),
+        _ => unreachable!("this request moves no data"),
+    }
 }
 
 fn quota(bytes: Option<u64>, table: &str) -> String {

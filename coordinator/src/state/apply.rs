@@ -21,11 +21,10 @@ use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
-    Ballot, ClusterId, ListVersion, LogPosition, ProtocolVersion, Secrets, ServerId,
+    Ballot, ClientId, ClusterId, ListVersion, LogPosition, ProtocolVersion, Secrets, ServerId,
 };
 
 use super::access::{self, check_admin};
-use super::drops::DropMode;
 use super::{
     Adoption, Changed, Constants, DivergedServers, Server, ShortHead, State, indexes, invalid,
     merges, together,
@@ -63,9 +62,7 @@ impl State {
         match command {
             Command::BootstrapAt { .. }
             | Command::BootstrapWithMinimum { .. }
-            | Command::Lead { .. } => {
-                unreachable!("these need no cluster")
-            }
+            | Command::Lead { .. } => unreachable!("these need no cluster"),
             Command::Bootstrap { .. }
             | Command::Enlist { .. }
             | Command::AdoptionFound { .. }
@@ -74,22 +71,16 @@ impl State {
             Command::OpenClientLease { nonce, user } => {
                 self.clients.open(*nonce, user.as_ref()).map(Applied::Client)
             }
-            Command::ExpireClientLease { client } => {
-                self.clients.expire(*client);
-                self.results.expire(client);
-                Ok(Applied::Done)
-            }
+            Command::ExpireClientLease { client } => self.expire_lease(*client),
             Command::CreateTable { name, by } => self.create_once(name, by, false),
             Command::CreateOnOneMaster { name, by } => self.create_once(name, by, true),
-            Command::DropTable { name, by } => {
-                self.run_once(by, true, |state| state.drop_table(name, by))
+            Command::DropTable { by, .. } => {
+                self.run_once(by, true, |state| state.apply_to_drops(command))
             }
-            Command::ForceDrop(table) => self.force_drop(*table),
-            Command::ReplaceTables(names) => self.replace_tables(names, DropMode::Settle),
-            Command::ForceReplace(names) => self.replace_tables(names, DropMode::Force),
-            Command::TabletsClosed { owner, tablets, map } => {
-                self.tablets_closed(*owner, tablets, *map)
-            }
+            Command::ForceDrop(_)
+            | Command::ReplaceTables(_)
+            | Command::ForceReplace(_)
+            | Command::TabletsClosed { .. } => self.apply_to_drops(command),
             Command::ChangeAccess { by, .. } | Command::SetIndex { by, .. } => {
                 self.run_once(by, true, |state| state.apply_to_tables(command))
             }
@@ -135,6 +126,12 @@ impl State {
             | Command::Balanced => self.apply_to_moves(command),
             Command::CheckJournals => Ok(Applied::Done),
         }
+    }
+
+    fn expire_lease(&mut self, client: ClientId) -> CommandOutcome {
+        self.clients.expire(client);
+        self.results.expire(&client);
+        Ok(Applied::Done)
     }
 
     /// Raises the version of what has changed.

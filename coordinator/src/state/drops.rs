@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::check_admin;
 use super::{Changed, State, TableRecord, grant, replacing};
-use crate::command::{Applied, CommandOutcome, Principal};
+use crate::command::{Applied, Command, CommandOutcome, Principal};
 
 /// The drops that are under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl Drops {
 
 /// Whether a drop waits for the transactions of its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DropMode {
+enum DropMode {
     Settle,
     /// An operator has accepted that transactions may be torn.
     Force,
@@ -83,7 +83,20 @@ impl State {
         self.tables.drops.forced.contains(&table)
     }
 
-    pub(super) fn drop_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
+    pub(super) fn apply_to_drops(&mut self, command: &Command) -> CommandOutcome {
+        match command {
+            Command::DropTable { name, by } => self.drop_table(name, by),
+            Command::ForceDrop(table) => self.force_drop(*table),
+            Command::ReplaceTables(names) => self.replace_tables(names, DropMode::Settle),
+            Command::ForceReplace(names) => self.replace_tables(names, DropMode::Force),
+            Command::TabletsClosed { owner, tablets, map } => {
+                self.tablets_closed(*owner, tablets, *map)
+            }
+            _ => unreachable!("this command is not about drops"),
+        }
+    }
+
+    fn drop_table(&mut self, name: &str, by: &Principal) -> CommandOutcome {
         let record = self.tables.by_name(name).ok_or(Refused::NoSuchTable)?;
         let table = record.table.table;
         check_admin(&self.access, by, Some(table), "drop that table")?;
@@ -94,7 +107,7 @@ impl State {
         Ok(Applied::Table(table))
     }
 
-    pub(super) fn force_drop(&mut self, table: TableId) -> CommandOutcome {
+    fn force_drop(&mut self, table: TableId) -> CommandOutcome {
         match self.table(table) {
             // The command is a repeat.
             None => {}
@@ -118,11 +131,7 @@ impl State {
     }
 
     /// Begins a replacement. If it is not complete, the outcome names an old table to wait for.
-    pub(super) fn replace_tables(
-        &mut self,
-        names: &[(TableId, String)],
-        mode: DropMode,
-    ) -> CommandOutcome {
+    fn replace_tables(&mut self, names: &[(TableId, String)], mode: DropMode) -> CommandOutcome {
         let check_old = |old: &TableRecord| {
             self.moves.check_droppable(old.table.table)?;
             if mode == DropMode::Settle { self.check_closable(old) } else { Ok(()) }
@@ -161,7 +170,7 @@ impl State {
     }
 
     /// Records that an owner has closed these tablets, as they were in version `map` of the tablet map.
-    pub(super) fn tablets_closed(
+    fn tablets_closed(
         &mut self,
         owner: ServerId,
         tablets: &[TabletGrant],

@@ -8,7 +8,7 @@ use ramkeep_wire::order::{
     Order, OrderCommand, OrderReply, RecoveredTablet, RecoveryOrder, TabletGrant,
 };
 use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
-use ramkeep_wire::{LogPosition, ServerId};
+use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, listed};
 use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh_memory};
@@ -81,17 +81,9 @@ impl Master {
                 OrderReply::Copies(count_copies(&control.replication.map, &control.list))
             }
             OrderCommand::Merge(spans) => self.merge(&control, &spans),
-            OrderCommand::CloseTablets { tablets, .. } => {
-                OrderReply::Closed(self.store.close_tablets(&tablets))
-            }
-            OrderCommand::DropTables(tables) if !self.store.close_tables(&tables) => {
-                OrderReply::NotReady
-            }
-            OrderCommand::DropTables(tables) | OrderCommand::DiscardTables(tables) => {
-                // A repeated order finds nothing to drop.
-                let _ = self.store.drop_tables(&tables);
-                OrderReply::Done
-            }
+            OrderCommand::CloseTablets { tablets, .. } => self.close(&tablets),
+            OrderCommand::DropTables(tables) => self.drop_when_closed(&tables),
+            OrderCommand::DiscardTables(tables) => self.discard(&tables),
         }
     }
 
@@ -117,6 +109,20 @@ impl Master {
 
     fn served_operations(&self) -> u64 {
         self.store.operations().map(|counted| counted.2).sum()
+    }
+
+    fn close(&self, tablets: &[RecoveredTablet]) -> OrderReply {
+        OrderReply::Closed(self.store.close_tablets(tablets))
+    }
+
+    fn drop_when_closed(&self, tables: &[TableId]) -> OrderReply {
+        if self.store.close_tables(tables) { self.discard(tables) } else { OrderReply::NotReady }
+    }
+
+    fn discard(&self, tables: &[TableId]) -> OrderReply {
+        // A repeated order finds nothing to drop.
+        let _ = self.store.drop_tables(tables);
+        OrderReply::Done
     }
 
     /// Handles a recovery order. If the attempt starts, `inputs` gets this server's follower of the

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::backup::BackupResponse;
-use ramkeep_wire::checkup::{Checkup, Vitals};
+use ramkeep_wire::checkup::Checkup;
 use ramkeep_wire::order::{OrderCommand, OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{Ballot, ListVersion, LogPosition, MapVersion, Micros, ServerId, TableId};
 
@@ -176,18 +176,8 @@ impl Coordinator {
                     self.record_diverged(&found.addresses.clone(), server);
                 }
             }
-            (OrderCommand::Checkup(checkup), OrderReply::Vitals(vitals)) => {
-                self.checkup_answered(server, checkup, vitals, Vec::new());
-            }
-            (OrderCommand::Checkup(checkup), OrderReply::VitalsWithFaults(vitals, faults)) => {
-                self.checkup_answered(server, checkup, *vitals, faults);
-            }
-            (
-                OrderCommand::Checkup(checkup),
-                OrderReply::VitalsWithoutDirectory(vitals, faults),
-            ) => {
-                self.checkup_answered(server, checkup, *vitals, faults);
-                self.leader.checkups.disks.record_lost_directory(server);
+            (OrderCommand::Checkup(checkup), reply) => {
+                self.checkup_answered(server, checkup, reply)
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
@@ -199,16 +189,21 @@ impl Coordinator {
         }
     }
 
-    fn checkup_answered(
-        &mut self,
-        server: ServerId,
-        checkup: &Checkup,
-        vitals: Vitals,
-        faults: Vec<(ServerId, String)>,
-    ) {
+    fn checkup_answered(&mut self, server: ServerId, checkup: &Checkup, reply: OrderReply) {
+        let lacks_directory = matches!(reply, OrderReply::VitalsWithoutDirectory(..));
+        let (vitals, faults) = match reply {
+            OrderReply::Vitals(vitals) => (vitals, Vec::new()),
+            OrderReply::VitalsWithFaults(vitals, faults)
+            | OrderReply::VitalsWithoutDirectory(vitals, faults) => (*vitals, faults),
+            OrderReply::NotReady => return,
+            reply => return tracing::warn!(%server, ?reply, "reply does not fit a checkup"),
+        };
         let checkups = &mut self.leader.checkups;
         let is_last = checkups.answered(self.now, &self.state, server, checkup, vitals, faults);
         self.dirty |= checkups.due() == Some(self.now);
+        if lacks_directory {
+            checkups.disks.record_lost_directory(server);
+        }
         if is_last && !self.state.probation().is_empty() {
             self.leader.cuts.check_soon(self.now);
             self.dirty = true;

@@ -110,27 +110,7 @@ impl Coordinator {
             }
             Request::RaiseVersion(version) => self.raise_version(token, version),
             Request::Block { who, blocked: true } if is_own(&who) => self.refuse_own_block(token),
-            Request::RecordEpoch { .. }
-            | Request::RenameTables(_)
-            | Request::ReplaceTables(_)
-            | Request::ForceDrop(_)
-            | Request::ForceReplace(_)
-            | Request::SetDomain { .. }
-            | Request::SetDirectory { .. }
-            | Request::BeginMove { .. }
-            | Request::SetDraining { .. }
-            | Request::SetBalancing(_)
-            | Request::SetMinReplicas(_)
-            | Request::SetTogether { .. }
-            | Request::BalanceOnce
-            | Request::CloseClientLease { .. }
-            | Request::DropTable { .. }
-            | Request::ChangeAccess { .. }
-            | Request::OpenClientLease { .. }
-            | Request::SetQuota { .. }
-            | Request::SetEviction { .. }
-            | Request::SetIndex { .. }
-            | Request::Block { .. } => self.propose_request(token, user, request),
+            _ => self.propose_request(token, user, request),
         }
     }
 
