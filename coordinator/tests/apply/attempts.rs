@@ -36,7 +36,6 @@ fn a_try_is_wanted_until_what_it_replayed_is_taken() {
 #[test]
 fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
     let whole = |table| range(table, 0, u64::MAX);
-    let drops = Command::DropTable { name: "t".into(), by: Principal::default() };
     type Ends = fn(ServerId, [ServerId; 2]) -> Command;
     let ends: [(&str, Ends); 3] = [
         ("its plan is given up", |dead, _| Command::GiveUpPlan { master: dead, end: end(7) }),
@@ -56,7 +55,7 @@ fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
         }
         let (mut state, dead, [b, _], table) = crashed();
         decide(&mut state, &plan(dead, 7, &[(&[whole(table)], b)]));
-        decide(&mut state, &drops);
+        decide(&mut state, &Command::ForceDrop(table));
         assert!(!needs(&state, b, &held(dead, 1, at)), "the table is dropped");
     }
 }

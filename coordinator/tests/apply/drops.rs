@@ -9,9 +9,6 @@ use super::*;
 fn cluster() -> (State, [ServerId; 2], TableId) {
     let mut state = bootstrapped();
     let servers = [1, 2].map(|nonce| up(&mut state, nonce));
-    let version = ProtocolVersion::NEWEST;
-    let raise = Command::RaiseVersion { version, list: state.list_version() };
-    decide(&mut state, &raise);
     let table = served(&mut state, "t");
     (state, servers, table)
 }
@@ -22,13 +19,6 @@ fn served(state: &mut State, name: &str) -> TableId {
         decide(state, &taken(owner, grant));
     }
     table
-}
-
-/// The command by which an owner confirms the order that it would get from this state.
-fn closed(state: &State, owner: ServerId) -> Command {
-    let own = state.tablets_to_close().filter(|tablet| tablet.owner == owner);
-    let tablets = own.map(|tablet| range(tablet.table, tablet.first.0, tablet.last.0)).collect();
-    Command::TabletsClosed { owner, tablets, map: state.map_version() }
 }
 
 fn close(state: &mut State, owner: ServerId) {

@@ -6,7 +6,7 @@ use ramkeep_wire::coordinator::{MappedTable, Refused};
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_TABLE_NAME, MAX_TABLES};
 use ramkeep_wire::{MapVersion, TableId, postcards};
 
-use super::{bootstrapped, create, decide, made, up};
+use super::{bootstrapped, close_all, create, decide, made, up};
 
 /// A client's copy of the map.
 #[derive(Default)]
@@ -65,6 +65,7 @@ fn a_copy_is_right_although_tables_come_and_go_between_its_pages() {
         let again = create(&name);
         let tables = vec![TableId(number)];
         decide(&mut state, &Command::DropTable { name, by });
+        close_all(&mut state);
         decide(&mut state, &Command::TablesDropped { owner, tables });
         decide(&mut state, &again);
     }

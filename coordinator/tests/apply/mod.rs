@@ -379,6 +379,7 @@ fn a_table_is_gone_when_every_owner_let_go_or_is_fenced() {
     decide(&mut state, &drop);
     assert_eq!(state.apply(&drop), Ok(Applied::Table(table)), "under way");
     assert!(state.apply(&create("t")).is_err(), "the name is not free yet");
+    close_all(&mut state);
     decide(&mut state, &Command::TableDropped { table, owner: first });
     crash(&mut state, second);
     assert!(state.table(table).is_some(), "a zombie may still serve it");
@@ -398,6 +399,7 @@ fn tables_are_gone_together_when_their_owners_let_go_of_them_together() {
     for name in ["a", "b"] {
         decide(&mut state, &drop_once(name, None));
     }
+    close_all(&mut state);
     let dropped = |owner| Command::TablesDropped { owner, tables: tables.clone() };
     let before = state.map_version();
     assert_eq!(state.apply(&dropped(first)), Ok(Applied::Done));
@@ -409,7 +411,21 @@ fn tables_are_gone_together_when_their_owners_let_go_of_them_together() {
 }
 
 /// Confirms the drop of a table for all its owners.
+/// The command by which an owner confirms the order that it would get from this state.
+fn closed(state: &State, owner: ServerId) -> Command {
+    let own = state.tablets_to_close().filter(|tablet| tablet.owner == owner);
+    let tablets = own.map(|tablet| range(tablet.table, tablet.first.0, tablet.last.0)).collect();
+    Command::TabletsClosed { owner, tablets, map: state.map_version() }
+}
+
+/// All owners close the tablets of the tables that are to be dropped.
+fn close_all(state: &mut State) {
+    let owners = Vec::from_iter(state.tablets_to_close().map(|tablet| tablet.owner));
+    owners.into_iter().for_each(|owner| _ = decide(state, &closed(state, owner)));
+}
+
 fn let_go(state: &mut State, table: TableId) {
+    close_all(state);
     for (owner, _) in grants(state, table) {
         decide(state, &Command::TableDropped { table, owner });
     }

@@ -23,6 +23,11 @@ fn any_command() -> impl Strategy<Value = Command> {
         4 => any_server().prop_map(|server| Command::ServerReady { server }),
         2 => any_name().prop_map(|name| Command::CreateTable { name, by: Principal::default() }),
         2 => any_name().prop_map(|name| Command::DropTable { name, by: Principal::default() }),
+        1 => (1..6_u32).prop_map(|table| Command::ForceDrop(TableId(table))),
+        2 => (any_server(), 1..6_u32, any::<u64>()).prop_map(|(owner, table, last)| {
+            let tablets = vec![range(TableId(table), 0, last)];
+            Command::TabletsClosed { owner, tablets, map: ramkeep_wire::MapVersion(u64::MAX) }
+        }),
         3 => (any_server(), 1..6_u32).prop_map(|(owner, table)| Command::TableDropped {
             table: TableId(table),
             owner,

@@ -140,7 +140,7 @@ fn a_recovery_goes_on_without_a_table_that_is_dropped() {
     decide(&mut state, &Command::Fenced { server: dead });
     let whole = range(table, 0, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[whole], b)]));
-    decide(&mut state, &drop_once("t", None));
+    decide(&mut state, &Command::ForceDrop(table));
     assert!(state.table(table).is_none(), "its owner is fenced");
     assert!(state.recoveries().by_master(dead).is_none());
     assert!(is_recovered(&state, dead));
@@ -265,11 +265,11 @@ fn the_oldest_losses_are_forgotten_unless_a_tablet_waits() {
     for nonce in of_masters.take(LOSSES_KEPT + 8) {
         let master = up(&mut state, nonce);
         let name = nonce.to_string();
-        made(&mut state, &name);
+        let table = made(&mut state, &name);
         crash(&mut state, master);
         decide(&mut state, &accept(master, &[], &[], true));
         decide(&mut state, &Command::Fenced { server: master });
-        decide(&mut state, &drop_once(&name, None));
+        decide(&mut state, &Command::ForceDrop(table));
         masters.push(master);
     }
     let kept = Vec::from_iter(state.losses().iter().map(|loss| loss.master));

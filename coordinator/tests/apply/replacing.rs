@@ -13,13 +13,11 @@ fn replace(names: &[(TableId, &str)]) -> Command {
 fn cluster() -> (State, [ServerId; 2]) {
     let mut state = bootstrapped();
     let servers = [1, 2].map(|nonce| up(&mut state, nonce));
-    let raise =
-        Command::RaiseVersion { version: ProtocolVersion::OLDEST, list: state.list_version() };
-    decide(&mut state, &raise);
     (state, servers)
 }
 
 fn confirm(state: &mut State, owner: ServerId, tables: &[TableId]) {
+    close_all(state);
     let tables = tables.to_vec();
     decide(state, &Command::TablesDropped { owner, tables });
 }

@@ -75,7 +75,7 @@ fn with_its_orders_a_recovery_master_hears_of_all_leases_that_have_ended() {
 
 #[test]
 fn a_report_is_answered_with_the_tries_that_are_over() {
-    let (mut world, [m, ..], _) = cast();
+    let (mut world, [m, ..], table) = cast();
     world.behave(&Behaviour::Goes);
     world.kill(m);
     world.until("replayed", |world| !orders(world, m).is_empty());
@@ -89,7 +89,7 @@ fn a_report_is_answered_with_the_tries_that_are_over() {
         }
     };
     assert_eq!(over(&mut world), [], "it is replayed, and will be taken over");
-    world.ask(drop_table("t", None));
+    world.ask(Request::ForceDrop(table));
     world.run(2);
     world.restart();
     assert_eq!(over(&mut world), [tried], "whoever leads");

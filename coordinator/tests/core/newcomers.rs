@@ -2,7 +2,7 @@
 //! dead.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::Answer;
+use ramkeep_wire::coordinator::{Answer, Request};
 
 use super::recovery::cast;
 use super::world::*;
@@ -66,7 +66,7 @@ fn one_that_dies_as_soon_as_it_is_enlisted_holds_up_no_drop() {
     let is_dead = |world: &World| world.state().live_server(m).is_err();
     world.until("dead", is_dead);
     let mut process = Restarting::begin(&mut world);
-    let drop = world.ask(drop_table("t", None));
+    let drop = world.ask(Request::ForceDrop(table));
     let took = process.until(&mut world, |world| world.state().table(table).is_none());
     assert!(took < 1_500, "{took} ms");
     assert_eq!(world.given(drop), Some(Answer::Dropped));

@@ -1,6 +1,6 @@
 //! The leader's side of recovery, in virtual time, with correct and faulty servers.
 
-use ramkeep_wire::coordinator::{RecoveryReport, TabletState};
+use ramkeep_wire::coordinator::{RecoveryReport, Request, TabletState};
 use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
@@ -294,7 +294,7 @@ fn a_table_in_recovery_can_be_dropped() {
     world.behave(&Behaviour::Goes);
     world.kill(m);
     world.until("replayed", |world| world.state().recoveries().by_master(m).is_some());
-    world.ask(drop_table("t", None));
+    world.ask(Request::ForceDrop(table));
     world.until("gone", |world| world.state().table(table).is_none());
     world.behave(&Behaviour::Recovers);
     world.until_recovered(&[m]);

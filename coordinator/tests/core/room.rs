@@ -2,7 +2,7 @@
 
 use ramkeep_coordinator::limits::RESERVED_TABLETS;
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::ShortageKind;
+use ramkeep_wire::coordinator::{Request, ShortageKind};
 
 use super::recovery::{cast, die_too_large, is_lost};
 use super::world::*;
@@ -174,11 +174,11 @@ fn frames_of_its_own_backup_are_none_for_the_only_master_with_memory() {
 
 #[test]
 fn what_a_drop_leaves_is_tried_whatever_its_master_had() {
-    let (mut world, [m, ..], _) = cast();
+    let (mut world, [m, ..], table) = cast();
     let kept = world.make_table("kept");
     die_too_large(&mut world, m);
     assert!(world.reports()[0].stuck && is_lost(&world, kept));
-    world.ask(drop_table("t", None));
+    world.ask(Request::ForceDrop(table));
     world.until_recovered(&[m]);
     assert!(!is_lost(&world, kept));
 }

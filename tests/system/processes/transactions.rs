@@ -212,7 +212,8 @@ fn a_drop_beside_a_crash_waits_for_the_recovery_and_tears_nothing() -> Result<()
     let victim = cluster.owners_of("doomed")[0];
     std::thread::scope(|scope| {
         for group in 0..24_u8 {
-            let (client, doomed, kept) = (&client, &doomed, &kept);
+            let client = &client;
+            let [doomed, kept] = [&doomed, &kept];
             scope.spawn(move || {
                 let raise = || {
                     client.transact(|tx| {

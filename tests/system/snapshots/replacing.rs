@@ -1,7 +1,7 @@
 //! No write to a replaced table is acknowledged once its successor is visible.
 
 use ramkeep_command_runtime::{CoordinatorClient, CredentialArgs};
-use ramkeep_wire::coordinator::{Request, TabletState};
+use ramkeep_wire::coordinator::Request;
 use rustix::process::Signal;
 
 use super::support::{Place, client};
@@ -56,7 +56,9 @@ fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
         coordinators.status().await?;
         let request = Request::ReplaceTables(vec![(new.id(), "db0".to_owned())]);
         let decided = async {
-            while coordinators.tables().await?[0].tablets[0].state != TabletState::Dropping {}
+            // This changes nothing, and is refused once the table waits for its new name.
+            let rename = Request::RenameTables(vec![(new.id(), "new".to_owned())]);
+            while coordinators.ask(&rename).await.is_ok() {}
             Ok(())
         };
         tokio::select! {

@@ -240,9 +240,9 @@ fn a_dropped_table_of_a_crashed_owner_waits_for_its_fence() {
     let other = world.up(2);
     world.create("t");
     world.obey(ALONE, is_take);
+    let dropped = world.drop_table("t");
     world.alive.remove(&dead);
     world.alive.remove(&other);
-    let dropped = world.drop_table("t");
     for (server, command) in world.orders(is_drop) {
         if server == other {
             world.tell(server, &command, OrderReply::Done);
@@ -264,6 +264,21 @@ fn a_dropped_table_of_a_crashed_owner_waits_for_its_fence() {
     world.run(100);
     assert!(world.given(dropped).is_none(), "its lease has not run out");
     world.run(150);
+    assert_eq!(world.given(dropped), Some(Answer::Dropped));
+}
+
+#[test]
+fn a_forced_drop_waits_for_locks_only_briefly() {
+    let mut world = World::alone();
+    let server = world.up(1);
+    world.create("t");
+    world.obey(ALONE, is_take);
+    let dropped = world.ask(Request::ForceDrop(TableId(1)));
+    let is_discard = |command: &OrderCommand| matches!(command, OrderCommand::DiscardTables(_));
+    world.run(1_000);
+    assert_eq!(world.orders(is_discard), []);
+    world.run(1_000);
+    assert_eq!(world.obey(ALONE, is_discard)[0].0, server);
     assert_eq!(world.given(dropped), Some(Answer::Dropped));
 }
 

@@ -50,8 +50,12 @@ impl World {
             }
             None if is_checkup => {}
             Some(mail) => mail.push_back(Mail::Order(server, order)),
-            // No test answers for a mirror, and decisions would wait for it.
-            None if matches!(order.command, OrderCommand::Mirror(_)) => {
+            // No test answers for a mirror or for closed tablets, and decisions would wait for them.
+            None if matches!(
+                order.command,
+                OrderCommand::Mirror(_) | OrderCommand::CloseTablets { .. }
+            ) =>
+            {
                 if !self.alive.contains(&server) {
                     return;
                 }
