@@ -6,4 +6,5 @@ read_globals = {
 globals = {
     "__joiner", "__values", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "collectgarbage", "coroutine",
     "load", "loadstring", "math", "pcall", "redis", "setmetatable", "string", "struct", "table", "tostring", "unpack",
+    "xpcall",
 }

@@ -12,14 +12,20 @@ pub const MAX_PRE_AUTH_REQUEST: usize = 4 << 10;
 pub const WORD_BYTES: usize = 32;
 /// Bytes of an inline command, or of a line with a length.
 pub const MAX_LINE: usize = 64 << 10;
-/// Bytes of a field, a member, or the name of a channel, a group or a consumer.
+/// Bytes of the name of a channel.
+pub const MAX_CHANNEL: usize = 64 << 10;
+/// Bytes of a member, or of the name of a field, a group or a consumer.
 pub const MAX_MEMBER: usize = 64 << 10;
+/// The same below cluster version 20, where each of them must fit a node.
+pub const MAX_SHORT_MEMBER: usize = 64 << 10;
 /// Bytes of a string, of a field's value, or of an element of a list.
 pub const MAX_STRING: usize = 16 << 20;
 /// Bytes of a reply whose size the request chooses, and of a value that a script emits.
 pub const MAX_GENERATED_REPLY: usize = 64 << 20;
 /// Nesting depth of a reply, and of a value that a script encodes or decodes.
 pub const MAX_DEPTH: usize = 100;
+/// Nesting depth of the JSON that a script decodes, regardless of the script's settings.
+pub const MAX_JSON_DEPTH: usize = 1_000;
 /// Cells of the table that `LCS` fills.
 pub const MAX_LCS_CELLS: usize = 1 << 24;
 /// Bytes of unread replies, above which a connection's requests wait.

@@ -19,6 +19,8 @@ planted::mutants! {
     BOUND_UNREGISTERED = "bound-unregistered",
     /// Front: a split leaves its last node whatever entries remain.
     UNEVEN_SPLIT = "uneven-split",
+    /// Front: a limit that Redis lacks is an ordinary error, so its `MULTI` or script keeps its other changes.
+    LIMIT_KEEPS_CHANGES = "limit-keeps-changes",
     /// Front: a batch goes on although one of its commands has dropped their collection.
     BATCH_DROPS_CHANGES = "batch-drops-changes",
     /// Front: a cached node is used whatever its stamp.

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 
 use ramkeep_server::shell::memory_of;
 
-use super::support::{ENDLESS, cluster, connect, encode, front, info};
+use super::support::{ENDLESS, cluster, connect, encode, front, info, shared_cluster};
 use crate::harness::{Apart, Cluster, await_that};
 
 const MIB: usize = 1 << 20;
@@ -13,6 +13,72 @@ const MIB: usize = 1 << 20;
 /// The most memory that a front has had.
 fn peak(front: &Apart) -> usize {
     memory_of(front.member.pid.unsigned_abs(), "VmHWM").unwrap() as usize
+}
+
+/// Code that exceeds a limit which Redis lacks, and words of the error.
+const BEYOND_LIMITS: [(&str, &str); 17] = [
+    ("redis.pcall('SET', ('k'):rep(7e4), 1)", "a key has at most 65535 bytes"),
+    ("redis.pcall('SETRANGE', 'long', 2e7, 1)", "maximum allowed size"),
+    ("redis.pcall('ZADD', 'long', 1, ('m'):rep(2e7))", "a member, or the name of a field"),
+    ("redis.pcall('SET', 'long', ('v'):rep(7e7))", "67108864 bytes"),
+    ("redis.pcall('GEOADD', 'places', 1, 2, 'a')", "does not support geospatial"),
+    ("redis.pcall('DUMP', 'a')", "does not support serialized"),
+    ("cjson.encode(nested(200))", "at most 100 levels"),
+    ("cmsgpack.pack(nested(200))", "at most 100 levels"),
+    ("cjson.decode((' '):rep(2e7))", "a text to decode has at most"),
+    ("cjson.decode_max_depth(2000) cjson.decode(('['):rep(1500))", "1000 levels in JSON"),
+    ("cmsgpack.unpack(('\\145'):rep(200))", "100 in MessagePack"),
+    ("loadstring((' '):rep(2e6))", "a script has at most 1048576 bytes"),
+    ("string.rep('x', 1e9)", "see --script-memory"),
+    ("string.find(('a'):rep(1e6), '[' .. ('b'):rep(1e4) .. ']')", "4294967296 steps"),
+    ("string.find(('a'):rep(1e3), ('a?'):rep(1e3))", "too complex"),
+    ("local function down(n) return n == 0 or down(n - 1) end down(1e5)", "stack overflow"),
+    ("return setmetatable({}, {__index = function() redis.pcall('PING') end}).a", "metamethod"),
+];
+
+#[test]
+#[ignore = "long"]
+fn a_limit_undoes_its_script_however_the_script_catches_errors() {
+    let (_cluster, address) = shared_cluster();
+    let mut redis = connect(&address);
+    redis.ask("RPUSH limited job");
+    let start = "redis.call('LPOP', 'limited') \
+        local function nested(n) return n == 0 and 1 or {nested(n - 1)} end";
+    let mut assert_undone = |code: &str, limit: &str| {
+        let reply = redis.eval(&format!("{start} {code}"));
+        assert!(reply.starts_with("-ERR") && reply.contains(limit), "{code}: {reply}");
+        assert_eq!(redis.ask("LLEN limited"), ":1", "{code}");
+    };
+    for (code, limit) in BEYOND_LIMITS {
+        for catcher in
+            ["(#)()", "pcall(#)", "xpcall(#, type)", "coroutine.resume(coroutine.create(#))"]
+        {
+            let call = catcher.replace('#', &format!("function() {code} end"));
+            assert_undone(&format!("local _ = {call} return 1"), limit);
+        }
+    }
+    assert_undone("return nested(200)", "at most 100 levels");
+    assert_undone("xpcall(error, function() redis.call('PING') end)", "an error handler");
+    assert_undone("load(function() return ('x'):rep(1e9) end)", "see --script-memory");
+}
+
+#[test]
+fn a_limit_of_a_script_or_of_the_connection_undoes_its_multi() {
+    let (_cluster, address) = shared_cluster();
+    let mut redis = connect(&address);
+    redis.ask("RPUSH limited-multi job");
+    let long = "a".repeat(MIB + 1);
+    for (command, limit) in [
+        ("EVAL pcall(string.rep,'x',1e9) 0".to_owned(), "see --script-memory"),
+        ("EVAL redis.pcall('SETRANGE','long',2e7,1) 0".to_owned(), "maximum allowed size"),
+        (format!("EVAL {long} 0"), "a script has at most"),
+        (format!("SCRIPT LOAD {long}"), "a script has at most"),
+        (format!("CLIENT SETNAME {long}"), "a client's name has at most"),
+        (format!("SUBSCRIBE {long}"), "the name of a channel has at most"),
+    ] {
+        redis.refuses(&format!("MULTI; LPOP limited-multi; {command}; EXEC"), limit);
+        assert_eq!(redis.ask("LLEN limited-multi"), ":1", "{limit}");
+    }
 }
 
 #[test]
@@ -132,10 +198,11 @@ fn one_deadline_covers_all_of_a_multi_and_of_a_script() {
     connect(&address).ask("RPUSH list a");
     let hurried = front(&cluster, &["--deadline", "2s", "--script-time", "200ms"]);
     let lenient_front = front(&cluster, &["--deadline", "2s", "--script-time", "100s"]);
-    for (front, scripts) in [(&hurried, 500), (&lenient_front, 1)] {
+    let short_scripts = "EVAL for\tat=1,1e5\tdo\tend 0; ".repeat(20_000);
+    for (front, scripts) in [(&hurried, &*short_scripts), (&lenient_front, ENDLESS)] {
         let mut redis = connect(&front.member.address);
         redis.refuses(
-            &format!("MULTI; RPUSH list b; {}EXEC", ENDLESS.repeat(scripts)),
+            &format!("MULTI; RPUSH list b; {scripts}EXEC"),
             "--deadline of 2s; nothing was changed",
         );
     }

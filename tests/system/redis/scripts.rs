@@ -54,8 +54,7 @@ fn a_script_that_overruns_keeps_the_changes_of_its_neighbours() {
     let mut redis = connect(&address);
     let changes = "redis.call('INCR','n');redis.call('INCR','n');redis.call('LPOP','list')";
     let overruns = format!("EVAL {changes};redis.call('SET','new',1);string.rep('x',1e9) 0");
-    let replies =
-        redis.ask(&format!("MULTI; RPUSH list a b; EVAL {changes} 0; {overruns}; INCR n; EXEC"));
+    let replies = redis.ask(&format!("RPUSH list a b; EVAL {changes} 0; {overruns}; INCR n"));
     assert!(replies.contains("has changed nothing"), "{replies}");
     assert_eq!(redis.ask("GET n; LRANGE list 0 -1; EXISTS new"), "3; [b]; :0");
 }
@@ -116,7 +115,7 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
         ),
         ("local all = {} all.own = all return cmsgpack.pack(all)", "at most 100 levels"),
         ("return cjson.decode(string.rep('[', 1e5))", "too many nested"),
-        ("return cmsgpack.unpack(string.rep('\\145', 1e5))", "Missing bytes"),
+        ("return cmsgpack.unpack(string.rep('\\145', 1e5))", "100 in MessagePack"),
         ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes"),
         ("local function deep() return 1 + deep() end return deep()", "stack overflow"),
         ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "too complex"),

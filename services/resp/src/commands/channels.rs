@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::{Args, wrong_subcommand};
 use crate::data::{
-    CommandResult, DirectoryBucket, Keyspace, Pattern, PatternSteps, PublishedMessage, TopicKind,
-    check_string_length, each,
+    CommandResult, DirectoryBucket, FixedLimit, Keyspace, Pattern, PatternSteps, PublishedMessage,
+    TopicKind, check_string_length, each,
 };
-use crate::limits::{MAX_MEMBER, WORD_BYTES};
+use crate::limits::{MAX_CHANNEL, WORD_BYTES};
 use crate::protocol::Reply;
 
 fn subscribers(keyspace: &mut Keyspace, kind: TopicKind, channel: &Bytes) -> CommandResult<u64> {
@@ -29,9 +29,7 @@ pub(super) fn publish(
     let message =
         PublishedMessage { kind, channel: args.word()?.clone(), payload: args.word()?.clone() };
     check_string_length(message.payload.len())?;
-    if message.channel.len() > MAX_MEMBER {
-        return Err(format!("the name of a channel has at most {MAX_MEMBER} bytes").into());
-    }
+    FixedLimit::Channel.check(message.channel.len(), MAX_CHANNEL)?;
     // Errors are deferred, so that one round trip fetches the objects of all three calls.
     let direct = subscribers(keyspace, kind, &message.channel);
     let patterns = keyspace.topic_counts(DirectoryBucket::PATTERNS);

@@ -2,16 +2,14 @@
 
 use super::Args;
 use super::args::SYNTAX;
-use crate::data::{CommandResult, Keyspace};
+use crate::data::{CommandResult, FixedLimit, Keyspace};
 use crate::limits::MAX_LCS_CELLS;
 use crate::protocol::Reply;
 
 /// The positions of the longest common subsequence in both strings, in reverse order.
 fn common(keyspace: &mut Keyspace, left: &[u8], right: &[u8]) -> CommandResult<Vec<[usize; 2]>> {
     let width = right.len() + 1;
-    if (left.len() + 1) * width > MAX_LCS_CELLS {
-        return Err(format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into());
-    }
+    FixedLimit::LcsCells.check((left.len() + 1) * width, MAX_LCS_CELLS)?;
     keyspace.meter.take((left.len() + 1) * width, size_of::<u32>())?;
     let mut lengths = vec![0_u32; (left.len() + 1) * width];
     for (row, mine) in (1..).zip(left) {

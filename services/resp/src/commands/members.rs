@@ -8,7 +8,7 @@ use super::Args;
 use super::args::SYNTAX;
 use super::sorted_sets::score_of;
 use crate::data::{
-    Collection, CommandResult, Entry, KeyType, Keyspace, Pattern, PatternSteps, each,
+    Collection, CommandResult, Entry, FixedLimit, KeyType, Keyspace, Pattern, PatternSteps, each,
 };
 use crate::limits::{MAX_GENERATED_REPLY, WORD_BYTES};
 use crate::protocol::Reply;
@@ -153,16 +153,10 @@ pub(super) fn sample(
 ) -> CommandResult<Vec<Entry>> {
     let len = collection.len();
     let wanted = count.unsigned_abs();
-    let too_large = || {
-        format!("value is out of range: such a reply has at most {MAX_GENERATED_REPLY} bytes")
-            .into()
-    };
     if len == 0 || (count >= 0 && wanted >= len) {
         return collection.members(keyspace, 0..len);
     }
-    if wanted > (MAX_GENERATED_REPLY / WORD_BYTES) as u64 {
-        return Err(too_large());
-    }
+    FixedLimit::Sample.check(wanted as usize, MAX_GENERATED_REPLY / WORD_BYTES)?;
     let ranks = if count < 0 {
         keyspace.meter.take(wanted as usize, size_of::<u64>())?;
         Vec::from_iter((0..wanted).map(|_| keyspace.random.u64(..len)))
@@ -193,7 +187,7 @@ pub(super) fn sample(
         Ok(member.unwrap_or_default())
     })?;
     let bytes = found.iter().map(|member| member.key.len() + member.value.len()).sum::<usize>();
-    (bytes <= MAX_GENERATED_REPLY).then_some(found).ok_or_else(too_large)
+    FixedLimit::Sample.check(bytes, MAX_GENERATED_REPLY).map(|()| found)
 }
 
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.

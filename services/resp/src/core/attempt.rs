@@ -207,12 +207,12 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 all.push(Err(fault.clone()));
             } else if refusals.are_known() {
                 self.keyspace.set_savepoint(SavepointOf::Job);
-                let outcome = Box::pin(self.job(job)).await?;
+                let outcome = Box::pin(self.job_or_undo(job)).await?;
                 let refusal = refusals.judge(&self.front.databases, job, &self.keyspace);
                 if refusal.is_some() {
                     self.keyspace.roll_back(SavepointOf::Job);
                 }
-                all.push(refusal.map_or(Ok(outcome), Err));
+                all.push(refusal.map_or(outcome, Err));
                 if !refusals.are_known() {
                     break;
                 }
@@ -228,7 +228,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                     all.push(Ok(Some((vec![reply], job.db))));
                 }
             } else {
-                all.push(Ok(self.job(job).await?));
+                all.push(self.job_or_undo(job).await?);
             }
         }
         Ok(all)
@@ -267,6 +267,21 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(())
     }
 
+    /// Runs a job, and undoes it if one of its scripts exceeds a limit. Any other fault fails the attempt, and
+    /// the group is then bisected. That would run an endless script several times.
+    async fn job_or_undo(
+        &mut self,
+        job: &AtomicJob,
+    ) -> Result<Result<JobOutcome, CommandFault>, CommandFault> {
+        match self.job(job).await {
+            Err(fault @ CommandFault::ScriptLimit(_)) => {
+                self.keyspace.roll_back(SavepointOf::Script);
+                Ok(Err(fault))
+            }
+            outcome => outcome.map(Ok),
+        }
+    }
+
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
         for (db_key, stamp) in &job.watched {
             // An earlier job of this transaction may have changed the key. That change is not committed yet,
@@ -284,7 +299,13 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         self.keyspace.db = job.db;
         let mut replies = Vec::with_capacity(job.steps.len());
         let has_scripts = job.steps.iter().any(Step::is_script);
+        if has_scripts {
+            self.keyspace.set_savepoint(SavepointOf::Script);
+        }
         for step @ Step { command, request } in &job.steps {
+            if command.in_session().is_some() {
+                self.front.host.check_limits(step)?;
+            }
             let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
                 Runner::Script(_) => {
@@ -362,6 +383,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             self.keyspace.meter.check()?;
             match ran {
                 Err(Stop::Missing) => self.fetch().await?,
+                Err(limit @ Stop::Limit(_)) => {
+                    planted::hook!(LIMIT_KEEPS_CHANGES => return Ok(limit.into()));
+                    return Err(limit.into());
+                }
                 ran => return Ok(ran.unwrap_or_else(Reply::from)),
             }
         }

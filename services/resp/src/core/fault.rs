@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_client::Error;
 use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 
-use crate::data::{Exceeded, Stop};
+use crate::data::{Exceeded, FixedLimit, Stop};
 use crate::protocol::Reply;
 
 /// A failure of a whole transaction, or of a native operation.
@@ -17,6 +17,8 @@ pub enum CommandFault {
     Refused(String),
     /// A memory or work limit was exceeded. Nothing was changed, as with the variants below.
     Exceeded(Exceeded),
+    /// A script has exceeded a limit, with this error text. Only its own job fails.
+    ScriptLimit(String),
     /// The front's `--deadline`, which has this length, has passed.
     Late(Duration),
     /// The Redis client has disconnected.
@@ -74,7 +76,7 @@ impl CommandFault {
 
     pub fn text(&self) -> String {
         let error = match self {
-            Self::Refused(text) => return text.clone(),
+            Self::Refused(text) | Self::ScriptLimit(text) => return text.clone(),
             Self::Exceeded(limit) => return limit.to_string(),
             Self::Late(deadline) => {
                 return format!(
@@ -106,6 +108,10 @@ impl CommandFault {
     }
 }
 
+fn limit_error(limit: FixedLimit) -> String {
+    format!("ERR {limit}; nothing was changed")
+}
+
 impl From<CommandFault> for Reply {
     fn from(fault: CommandFault) -> Self {
         Self::Error(fault.text())
@@ -122,6 +128,7 @@ impl From<Stop> for Reply {
     fn from(stop: Stop) -> Self {
         Self::Error(match stop {
             Stop::Error(text) => text,
+            Stop::Limit(limit) => limit_error(limit),
             Stop::Missing => "ERR the command lacks its keys; this is a bug of Ramkeep".to_owned(),
         })
     }
@@ -131,6 +138,7 @@ impl From<Stop> for CommandFault {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Error(text) => Self::Refused(text),
+            Stop::Limit(limit) => Self::Refused(limit_error(limit)),
             Stop::Missing => Self::Cluster(Error::Protocol("a command lacks its keys".to_owned())),
         }
     }

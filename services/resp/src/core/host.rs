@@ -14,7 +14,7 @@ use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
 use super::{CommandFault, JobAttempt, Step};
 use crate::commands::Command;
-use crate::data::NODE_BYTES;
+use crate::data::{CommandResult, NODE_BYTES};
 use crate::protocol::Reply;
 
 /// Time, entropy, tasks and the cluster. All futures run on one thread.
@@ -132,6 +132,15 @@ pub trait FrontHost: Debug + Sized + 'static {
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault>;
+
+    /// Checks a command of the connection in a `MULTI`. Such a command runs after the commit, when its error
+    /// could no longer undo the `MULTI`.
+    ///
+    /// # Errors
+    /// If the command exceeds a limit that Redis lacks.
+    fn check_limits(&self, _step: &Step) -> CommandResult<()> {
+        Ok(())
+    }
 
     /// Compiles the script of a `SCRIPT LOAD` in a `MULTI`, for the commands that follow it.
     fn load_ahead(&self, _step: &Step) {}

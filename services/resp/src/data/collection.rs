@@ -17,7 +17,7 @@ use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
 use super::{
-    CollectionRoot, CommandResult, Entry, KeyType, Keyspace, OBJECT_HEADER, REGISTRY, StoredValue,
+    CollectionRoot, CommandResult, Entry, FixedLimit, KeyType, Keyspace, OBJECT_HEADER, REGISTRY, StoredValue,
     each, object_key, part_key,
 };
 use crate::limits::{MAX_MEMBER, MAX_STRING};
@@ -430,9 +430,7 @@ impl Collection {
                     || Self::unnumbered(value.clone()).1.len() > MAX_STRING)
         };
         if new.iter().any(|entry| is_too_long(&entry.value)) {
-            return Err(
-                format!("an element of a list or a hash has at most {MAX_STRING} bytes").into()
-            );
+            return Err(FixedLimit::Element.into());
         }
         Ok(())
     }
@@ -515,8 +513,8 @@ impl Collection {
         member: &[u8],
         value: Option<Bytes>,
     ) -> CommandResult<Option<Bytes>> {
-        if member.len() > MAX_MEMBER && value.is_some() {
-            return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
+        if value.is_some() {
+            FixedLimit::Member.check(member.len(), MAX_MEMBER)?;
         }
         let deadline = self.deadlines.replace(&mut self.tree, keyspace, member, None)?;
         let was_overdue = deadline.is_some_and(|at| self.has_passed(at));

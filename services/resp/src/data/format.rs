@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use ramkeep_wire::redis_keys::{ESCAPED, EXPIRING_HASH, MARK, PART, STREAM_GUARD};
 
-use super::{CommandResult, Stop};
+use super::{CommandResult, FixedLimit, Stop};
 
 /// The first byte of a sorted set's entries by score. It is above that of every member.
 pub(crate) const BY_SCORE: u8 = u8::MAX;
@@ -115,9 +115,7 @@ fn escaped(bytes: &Bytes) -> Bytes {
 /// If it is too long.
 pub fn object_key(key: &Bytes) -> CommandResult<Bytes> {
     let key = if key.is_empty() || key.starts_with(MARK) { escaped(key) } else { key.clone() };
-    (key.len() <= MAX_KEY)
-        .then_some(key)
-        .ok_or_else(|| format!("a key has at most {MAX_KEY} bytes").into())
+    FixedLimit::Key.check(key.len(), MAX_KEY).map(|()| key)
 }
 
 /// The client's key for an object; `None` for a part of a collection.

@@ -4,11 +4,11 @@
 //! 1. A pattern is read once. After that each of its items takes one step, however long it is written.
 //! 2. The steps for all texts together grow only with the bytes of those texts.
 
-use super::{CommandResult, Stop};
-use crate::limits::{MAX_MEMBER, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
+use super::{CommandResult, FixedLimit};
+use crate::limits::{MAX_CHANNEL, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
 
-/// Maximum length of a key or a member.
-const MAX_TEXT: usize = MAX_MEMBER;
+/// Maximum length of a key, a member or a channel.
+const MAX_TEXT: usize = MAX_CHANNEL;
 const _: () = assert!(ramkeep_wire::limits::MAX_KEY <= MAX_TEXT);
 
 /// A bit for each byte.
@@ -144,7 +144,7 @@ impl Pattern {
         loop {
             steps.spent += 1;
             if steps.spent > steps.allowed {
-                return Err(too_costly());
+                return Err(FixedLimit::PatternSteps.into());
             }
             match (items, text) {
                 ([PatternItem::Star], _) => return Ok(true),
@@ -168,14 +168,6 @@ impl Pattern {
             }
         }
     }
-}
-
-fn too_costly() -> Stop {
-    format!(
-        "a pattern may take {PATTERN_STEPS} steps, and {PATTERN_STEPS_PER_BYTE} more for each byte that it \
-         looks at; put fewer characters after a `*`"
-    )
-    .into()
 }
 
 #[cfg(test)]
@@ -227,6 +219,6 @@ mod tests {
     fn a_pattern_that_tries_too_much_again_is_refused() {
         let key = "a".repeat(60_000);
         assert_eq!(is_match(format!("{}b", "a*".repeat(50)), &key), Ok(false));
-        assert_eq!(is_match(format!("*{}b", &key[..30_000]), &key), Err(too_costly()));
+        assert_eq!(is_match(format!("*{}b", &key[..30_000]), &key), Err(FixedLimit::PatternSteps.into()));
     }
 }

@@ -120,10 +120,12 @@ struct Changes {
     deleted: Vec<(DbKey, KeyEvent)>,
 }
 
-/// The commands that a rollback undoes. A job can have several scripts.
+/// Why the commands of a job may be undone. Each reason has its own savepoint at the start of the job.
 #[derive(Clone, Copy, Debug)]
 pub enum SavepointOf {
+    /// A full cluster would refuse the job.
     Job,
+    /// A script of the job exceeds a limit.
     Script,
 }
 

@@ -6,6 +6,7 @@ mod collection;
 mod directory;
 mod field_deadlines;
 mod fill;
+mod fixed_limits;
 mod format;
 mod gathering;
 mod glob;
@@ -31,6 +32,7 @@ pub(crate) use batch::run_on_open_collection;
 pub use channel_log::{CHANNELS, LOG_HEAD, LogEnd, PublishedMessage, TopicKind};
 pub use collection::{Collection, Registration};
 pub use directory::{DirectoryBucket, TopicCount};
+pub use fixed_limits::FixedLimit;
 pub(crate) use format::{BY_SCORE, SCORE_END};
 pub use format::{
     KeyType, NODE_BYTES, StoredValue, client_key, has_stamp, object_key, part_key, part_of,
@@ -67,6 +69,8 @@ pub enum Stop {
     Missing,
     /// The text of an error reply.
     Error(String),
+    /// A limit that Redis lacks. It fails the whole script or `MULTI`.
+    Limit(FixedLimit),
 }
 
 /// The result of a command, or of one of its steps.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::format::{read_number, write_bytes, write_number};
 use super::tree::damaged;
-use super::{CommandResult, Keyspace, OpenStream, StreamId, each};
+use super::{CommandResult, FixedLimit, Keyspace, OpenStream, StreamId, each};
 use crate::limits::MAX_MEMBER;
 
 /// The first bytes of the tree's keys.
@@ -46,11 +46,7 @@ fn prefix(tag: u8, names: &[&Bytes]) -> Vec<u8> {
 
 /// The key that ends with a name, so that such keys sort by their names.
 fn named(mut prefix: Vec<u8>, name: &[u8]) -> CommandResult<Vec<u8>> {
-    if name.len() > MAX_MEMBER {
-        return Err(
-            format!("the name of a group or a consumer has at most {MAX_MEMBER} bytes").into()
-        );
-    }
+    FixedLimit::Member.check(name.len(), MAX_MEMBER)?;
     prefix.extend_from_slice(name);
     Ok(prefix)
 }

@@ -7,20 +7,21 @@ use ramkeep_wire::limits::MAX_VALUE;
 
 use super::format::scaled;
 use super::pieces::{STRING_PIECE_BYTES, covering, length};
-use super::{Collection, CommandResult, KeyType, Keyspace, StoredValue};
+use super::{Collection, CommandResult, FixedLimit, KeyType, Keyspace, StoredValue};
 use crate::limits::MAX_STRING;
 
 /// With `--string-pieces`, a longer string is cut into pieces when it is changed in part, so that
 /// further changes are cheap.
 const MAX_PATCHED_WHOLE: usize = 2 * STRING_PIECE_BYTES;
+/// Redis refuses a longer string too, with an ordinary error.
+const MAX_STRING_OF_REDIS: usize = 512 << 20;
 
 /// Refuses the length of a string above the limit.
 pub(crate) fn check_string_length(len: usize) -> CommandResult<()> {
-    if len <= MAX_STRING {
-        Ok(())
-    } else {
-        Err(format!("string exceeds maximum allowed size ({MAX_STRING} bytes)").into())
+    if len > MAX_STRING_OF_REDIS {
+        return Err(FixedLimit::String.to_string().into());
     }
+    FixedLimit::String.check(len, MAX_STRING)
 }
 
 /// `text` with `patch` at `offset`. Zeros fill a gap.

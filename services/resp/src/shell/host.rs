@@ -16,11 +16,13 @@ use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
 use super::FrontSettings;
+use super::clients::{MAX_NAME, checked_name};
 use super::info::InfoState;
 use super::scripts::Scripts;
-use crate::commands::Command;
+use crate::commands::{Command, SessionCommand};
 use crate::core::{CommandFault, FrontHost, HostTransaction, JobAttempt, Step};
-use crate::limits::MAX_UNCHARGED_READS;
+use crate::data::{CommandResult, FixedLimit};
+use crate::limits::{MAX_CHANNEL, MAX_SCRIPT, MAX_UNCHARGED_READS};
 use crate::protocol::Reply;
 
 /// How a front stores the changes of its commands.
@@ -162,6 +164,17 @@ impl FrontHost for ClientHost {
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
         attempt.script(command, request).await
+    }
+
+    fn check_limits(&self, step: &Step) -> CommandResult<()> {
+        step.args().rest.iter().try_for_each(|word| match step.command.in_session() {
+            Some(SessionCommand::Scripts) => FixedLimit::Script.check(word.len(), MAX_SCRIPT),
+            Some(SessionCommand::Subscribe(_)) => FixedLimit::Channel.check(word.len(), MAX_CHANNEL),
+            Some(SessionCommand::Client | SessionCommand::Hello) if word.len() > MAX_NAME => {
+                checked_name(word).map(drop)
+            }
+            _ => Ok(()),
+        })
     }
 
     fn load_ahead(&self, step: &Step) {

@@ -28,7 +28,7 @@ use self::topics::SubscribedTopics;
 use self::unread::{SharedPush, UnreadPushes};
 use super::{Caller, CommandFault, FrontCore, FrontHost, TaskSignal, User};
 use crate::data::{CHANNELS, Charge, TopicKind, WorkMemory};
-use crate::limits::{MAX_MEMBER, MAX_SUBSCRIPTIONS};
+use crate::limits::{MAX_CHANNEL, MAX_SUBSCRIPTIONS};
 use crate::protocol::{Protocol, Reply};
 
 /// The memory of a subscription, beside its name.
@@ -144,9 +144,9 @@ impl<H: FrontHost> Subscriptions<H> {
     /// If a right is missing, a limit is exceeded, or the log cannot be read. Nothing has changed then.
     pub async fn add(&self, kind: TopicKind, names: &[Bytes]) -> Result<(), CommandFault> {
         let count = self.counts().iter().sum::<usize>() + names.len();
-        if count > MAX_SUBSCRIPTIONS || names.iter().any(|name| name.len() > MAX_MEMBER) {
+        if count > MAX_SUBSCRIPTIONS || names.iter().any(|name| name.len() > MAX_CHANNEL) {
             return Err(CommandFault::Refused(format!(
-                "ERR a connection has at most {MAX_SUBSCRIPTIONS} subscriptions, of {MAX_MEMBER} bytes each"
+                "ERR a connection has at most {MAX_SUBSCRIPTIONS} subscriptions, of {MAX_CHANNEL} bytes each"
             )));
         }
         let held = self.subscriber.of_names.borrow().bytes();

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use super::overruns::Overrun;
+
 /// Measures how long a script computes. An interpreter has one for all its scripts.
 #[derive(Debug, Default)]
 pub(super) struct ScriptClock {
@@ -22,6 +24,8 @@ pub(super) struct ScriptClock {
     deadline: Cell<Option<Instant>>,
     /// The earliest instant at which it can time out. This saves system calls for the CPU time.
     safe_until: Cell<Option<Instant>>,
+    /// The limit that has ended the script before its time.
+    overrun: Cell<Option<Overrun>>,
 }
 
 fn cpu_time() -> Duration {
@@ -38,6 +42,7 @@ impl ScriptClock {
     ) -> T {
         let now = Instant::now();
         self.left.set(time);
+        self.overrun.set(None);
         self.deadline.set(time_left.map(|left| now + left));
         self.allow(now, time);
         let mut script = pin!(script);
@@ -58,7 +63,17 @@ impl ScriptClock {
         if is_reached(self.safe_until.get()) {
             self.allow(now, self.cpu_left());
         }
-        is_reached(self.safe_until.get())
+        is_reached(self.safe_until.get()) || self.overrun.get().is_some()
+    }
+
+    /// Ends the running script, because it has exceeded a limit.
+    pub(super) fn stop(&self, overrun: Overrun) {
+        self.overrun.update(|first| first.or(Some(overrun)));
+    }
+
+    /// Why the script must end, if it [is over](Self::is_over).
+    pub(super) fn overrun(&self) -> Overrun {
+        self.overrun.get().unwrap_or(Overrun::Time)
     }
 
     /// The CPU time that the running script may still use.

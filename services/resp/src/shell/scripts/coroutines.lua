@@ -3,7 +3,7 @@
 
 local shared = ...
 local create, resume, running, status = coroutine.create, coroutine.resume, coroutine.running, coroutine.status
-local yield = coroutine.yield
+local yield, is_yieldable = coroutine.yield, coroutine.isyieldable
 
 -- The first value of each yield of the script.
 local OWN_YIELD = {}
@@ -13,6 +13,17 @@ local resumable = setmetatable({}, { __mode = "k" })
 
 local library = { status = status }
 shared.coroutine = library
+
+-- Passes a command to the front, and returns its reply. Unlike Redis, Luau cannot do that in every place.
+function shared.ask(...)
+    if not is_yieldable() then
+        local failure = "a command cannot be called here"
+        -- Inside an error handler, no `pcall` would see this text.
+        shared.note_failure(failure)
+        error(failure, 0)
+    end
+    return yield(...)
+end
 
 function library.create(body)
     local thread = create(body)
@@ -47,8 +58,11 @@ function library.resume(thread, ...)
             shared.begin_turn()
             results = table.pack(resume(thread))
         else
-            results = table.pack(resume(thread, yield(unpack(results, 2, results.n))))
+            results = table.pack(resume(thread, shared.ask(unpack(results, 2, results.n))))
         end
+    end
+    if not results[1] then
+        shared.note_failure(results[2])
     end
     return unpack(results, 1, results.n)
 end

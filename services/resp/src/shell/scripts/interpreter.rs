@@ -15,9 +15,10 @@ use mlua::{
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
+use super::overruns::{NO_MEMORY, Overrun, exceed, note_failure};
 use super::{Script, dialect, interrupts, json, json_parser, message_pack, structs, values};
 use crate::core::CommandFault;
-use crate::data::CommandResult;
+use crate::data::{CommandResult, FixedLimit};
 use crate::limits::{MAX_LIBRARY_STEPS, MAX_SCRIPT, TIME_SLICE};
 use crate::protocol::{Protocol, Reply, Request};
 
@@ -27,8 +28,6 @@ const MAX_REUSED_BYTES: usize = 4 << 20;
 const MAX_LOADED_BYTES: usize = 128 << 10;
 /// Errors show at most this many bytes of the name of a loaded text.
 const MAX_CHUNK_NAME: usize = 80;
-/// The error that Luau raises at its memory limit.
-const NO_MEMORY: &str = "not enough memory";
 
 /// The files that make the globals of scripts. Each gets a table of helpers, and may add to it.
 static LIBRARY: LazyLock<[Vec<u8>; 7]> = LazyLock::new(|| {
@@ -49,8 +48,7 @@ static LIBRARY: LazyLock<[Vec<u8>; 7]> = LazyLock::new(|| {
 pub(super) enum ScriptError {
     /// The text of an error reply, and its line in the script.
     Raised(String, i64),
-    Time,
-    Memory,
+    Overran(Overrun),
 }
 
 /// Where a script has stopped.
@@ -90,7 +88,7 @@ pub(super) struct ScriptRun<'i> {
 impl From<mlua::Error> for ScriptError {
     fn from(error: mlua::Error) -> Self {
         match message(&error) {
-            text if text == NO_MEMORY => Self::Memory,
+            text if text == NO_MEMORY => Self::Overran(Overrun::Memory),
             text => Self::Raised(format!("ERR {text}"), 0),
         }
     }
@@ -131,7 +129,7 @@ fn load_text(lua: &Lua, arguments: MultiValue) -> mlua::Result<MultiValue> {
     let (text, name) = lua.unpack_multi::<(LuaString, LuaString)>(arguments)?;
     let refuse = |why: String| (Value::Nil, why).into_lua_multi(lua);
     if text.as_bytes().len() > MAX_SCRIPT {
-        return refuse(format!("a script has at most {MAX_SCRIPT} bytes"));
+        return Err(exceed(lua, FixedLimit::Script));
     }
     let name = chunk_name(&name.as_bytes());
     let bytecode = match translate(&text.as_bytes()).map(|plain| interrupts::insert(&plain)) {
@@ -186,6 +184,11 @@ fn helpers(lua: &Lua) -> mlua::Result<Table> {
         ("struct_unpack", helper(lua, structs::unpack)?),
         ("struct_size", helper(lua, structs::size)?),
     ])?;
+    let note = |lua: &Lua, failure: Value| {
+        note_failure(lua, &failure);
+        Ok(())
+    };
+    all.raw_set("note_failure", lua.create_function(note)?)?;
     all.raw_set("null", Value::NULL)?;
     all.raw_set("most_steps", MAX_LIBRARY_STEPS as f64)?;
     all.raw_set("max_script", MAX_SCRIPT as f64)?;
@@ -327,7 +330,7 @@ impl ScriptRun<'_> {
         self.interpreter.turn.set(None);
         // The clock decides and not the result, because a script can catch errors.
         if clock.is_over(Instant::now()) {
-            return Err(ScriptError::Time);
+            return Err(ScriptError::Overran(clock.overrun()));
         }
         if self.thread.is_resumable() {
             let (Value::Table(words), count, checks_rights) = stopped? else {
@@ -342,13 +345,16 @@ impl ScriptRun<'_> {
         let (has_returned, result, line) = stopped?;
         match (lua.unpack(has_returned)?, result, lua.unpack::<Option<i64>>(line)?) {
             (true, value, _) => match values::reply(lua, &value, protocol.get()) {
-                Err(_) if clock.is_over(Instant::now()) => Err(ScriptError::Time),
+                Err(_) if clock.is_over(Instant::now()) => {
+                    Err(ScriptError::Overran(clock.overrun()))
+                }
                 reply => Ok(ScriptProgress::Returns(reply.unwrap_or_else(Reply::from))),
             },
             (false, text, line) => {
-                Err(match text.as_string().map(LuaString::to_string_lossy).unwrap_or_default() {
-                    text if text.ends_with(NO_MEMORY) => ScriptError::Memory,
-                    text => ScriptError::Raised(text, line.unwrap_or(0)),
+                let text = text.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
+                Err(match Overrun::of_error(text.as_bytes()) {
+                    Some(overrun) => ScriptError::Overran(overrun),
+                    None => ScriptError::Raised(text, line.unwrap_or(0)),
                 })
             }
         }

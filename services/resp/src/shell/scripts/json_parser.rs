@@ -4,7 +4,10 @@
 use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
 
 use super::json_settings::JsonSettings;
+use super::overruns::exceed;
 use super::values::text_to_decode;
+use crate::data::FixedLimit;
+use crate::limits::MAX_JSON_DEPTH;
 
 struct JsonParser<'a> {
     lua: &'a Lua,
@@ -74,6 +77,8 @@ impl<'a> JsonParser<'a> {
                 "Found too many nested data structures ({})",
                 depth + 1
             )));
+        } else if depth == MAX_JSON_DEPTH {
+            return Err(exceed(self.lua, FixedLimit::DecodedText));
         }
         let table = self.lua.create_table()?;
         if !self.takes(end) {

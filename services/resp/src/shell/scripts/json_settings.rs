@@ -4,8 +4,8 @@ use mlua::{FromLua, Result, Value};
 
 use super::values::DIGITS;
 
-/// Maximum nesting depth of a decoded value, regardless of a script's settings.
-const MAX_NESTING: usize = 1_000;
+/// The nesting depth that `cjson` allows by default.
+const DEFAULT_NESTING: usize = 1_000;
 
 /// What the encoder does with a NaN or an infinity.
 #[derive(Clone, Copy)]
@@ -39,13 +39,13 @@ impl JsonSettings {
     pub(super) fn read(chosen: Option<&Value>) -> Result<Self> {
         Ok(Self {
             decodes_invalid: setting(chosen, "decodes_invalid", true)?,
-            decode_depth: setting(chosen, "decode_depth", MAX_NESTING)?.min(MAX_NESTING),
+            decode_depth: setting(chosen, "decode_depth", DEFAULT_NESTING)?,
             encodes_invalid: match setting(chosen, "encodes_invalid", Value::Nil)? {
                 Value::Boolean(true) => InvalidNumbers::AsText,
                 Value::String(_) => InvalidNumbers::AsNull,
                 _ => InvalidNumbers::Refused,
             },
-            encode_depth: setting(chosen, "encode_depth", MAX_NESTING)?,
+            encode_depth: setting(chosen, "encode_depth", DEFAULT_NESTING)?,
             digits: setting(chosen, "digits", DIGITS)?,
             converts_sparse: setting(chosen, "converts_sparse", false)?,
             sparse_ratio: setting(chosen, "sparse_ratio", 2)?,

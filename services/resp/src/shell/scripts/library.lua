@@ -1,8 +1,8 @@
 -- Makes the globals of scripts, and returns the function that runs one. See interpreter.rs.
 
 local shared = ...
-local yield, info, freeze = coroutine.yield, debug.info, table.freeze
-local results = shared.results
+local info, freeze = debug.info, table.freeze
+local ask, note_failure, results = shared.ask, shared.note_failure, shared.results
 
 local function raising(helper)
     return function(...)
@@ -20,11 +20,11 @@ redis = {
 }
 
 function redis.pcall(...)
-    return yield({ ... }, select("#", ...))
+    return ask({ ... }, select("#", ...))
 end
 
 function redis.call(...)
-    local reply = yield({ ... }, select("#", ...))
+    local reply = ask({ ... }, select("#", ...))
     if type(reply) == "table" and reply.err then
         error(reply)
     end
@@ -32,7 +32,7 @@ function redis.call(...)
 end
 
 function redis.acl_check_cmd(...)
-    local reply = yield({ ... }, select("#", ...), true)
+    local reply = ask({ ... }, select("#", ...), true)
     if type(reply) == "table" then
         error(reply)
     end
@@ -88,16 +88,26 @@ struct = {
 }
 
 -- Redis raises a table for a failed call, and its pcall gives the text.
-local protected = pcall
+local protected, handled = pcall, xpcall
 local function caught(ok, first, ...)
     if not ok and type(first) == "table" and type(rawget(first, "err")) == "string" then
         return false, rawget(first, "err")
+    elseif not ok then
+        note_failure(first)
     end
     return ok, first, ...
 end
 
 function pcall(...)
     return caught(protected(...))
+end
+
+function xpcall(body, handler, ...)
+    local function noting(failure)
+        note_failure(failure)
+        return handler(failure)
+    end
+    return handled(body, type(handler) == "function" and noting or handler, ...)
 end
 
 local kept = {}
@@ -138,7 +148,7 @@ return function(script, seed)
     math.randomseed(seed)
     shared.forget_operand()
     shared.reset_json_settings()
-    local ok, result = xpcall(script, describe)
+    local ok, result = handled(script, describe)
     if ok or type(result) ~= "table" then
         return ok, result
     end

@@ -4,7 +4,9 @@ use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Value};
 use rmp::{decode, encode};
 use rmpv::ValueRef;
 
+use super::overruns::exceed;
 use super::values::{MAX_RESULTS, ValueBudget, as_array, number, text_to_decode, truncated};
+use crate::data::FixedLimit;
 use crate::limits::MAX_DEPTH;
 
 pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
@@ -98,7 +100,7 @@ fn read(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
     let mut after_array = *rest;
     let mut after_map = *rest;
     if depth > MAX_DEPTH + 1 {
-        Err(incomplete())
+        Err(exceed(lua, FixedLimit::DecodedText))
     } else if let Ok(len) = decode::read_array_len(&mut after_array) {
         *rest = after_array;
         let table = lua.create_table_with_capacity(rest.len().min(len as usize), 0)?;

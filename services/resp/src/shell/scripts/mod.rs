@@ -1,7 +1,7 @@
 //! `EVAL` and `SCRIPT`. A script is a coroutine that yields each of its commands to its transaction.
 //!
 //! # Invariants
-//! 1. A script that overruns its time or its memory changes nothing.
+//! 1. A script that exceeds a limit changes nothing, and neither does its `MULTI`.
 //! 2. No script leaves anything in an interpreter that a later one could read: all tables that outlive
 //!    it are read-only.
 //! 3. No script waits for another. Interpreters are charged to attempts, which bounds their number.
@@ -16,6 +16,7 @@ mod json;
 mod json_parser;
 mod json_settings;
 mod message_pack;
+mod overruns;
 mod rights;
 mod running;
 mod shebang;
@@ -32,7 +33,7 @@ use foldhash::HashMap;
 use self::interpreter::{Interpreter, sha1_hex};
 use self::shebang::DeclaredWrites;
 use crate::commands::{self, Args, Command, KeyEffect, Runner, ScriptSource, wrong_subcommand};
-use crate::data::{CommandResult, Stop};
+use crate::data::{CommandResult, FixedLimit, Stop};
 use crate::limits::{MAX_CACHED_SCRIPTS, MAX_IDLE_INTERPRETERS, MAX_SCRIPT};
 use crate::protocol::Reply;
 
@@ -108,9 +109,7 @@ impl Scripts {
     }
 
     fn load(&self, text: &[u8]) -> CommandResult<Rc<Script>> {
-        if text.len() > MAX_SCRIPT {
-            return Err(format!("a script has at most {MAX_SCRIPT} bytes").into());
-        }
+        FixedLimit::Script.check(text.len(), MAX_SCRIPT)?;
         let sha = sha1_hex(text);
         if let Some(known) = self.find(sha.as_bytes()) {
             return Ok(known);

@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::ScriptCall;
 use super::interpreter::{Interpreter, ScriptError, ScriptProgress};
+use super::overruns::Overrun;
 use crate::commands::{self, Command, KeyEffect, SessionCommand};
 use crate::core::{Caller, CommandFault, JobAttempt};
-use crate::data::{CommandResult, SavepointOf};
+use crate::data::{CommandResult, FixedLimit, Stop};
 use crate::limits::{DISCONNECT_GRACE, TIME_SLICE, WORD_BYTES};
 use crate::protocol::{Reply, Request};
 use crate::shell::ClientHost;
@@ -17,6 +18,8 @@ use crate::shell::ClientHost;
 const SHORT_SCRIPT: Duration = TIME_SLICE.checked_div(4).expect("the divisor is not 0");
 /// Margin added to a script's deadline, so that the attempt sees that the deadline has passed.
 const ROUNDING: Duration = Duration::from_millis(1);
+/// The groups of unsupported commands that Redis runs in a script. It answers the others with an error too.
+const SCRIPTABLE_GROUPS: [&str; 2] = ["geospatial indexes", "serialized values"];
 
 /// The first word of a script's request.
 pub(super) fn command_name(request: &Request) -> CommandResult<&Bytes> {
@@ -28,8 +31,13 @@ fn called(request: &Request, may_write: bool) -> CommandResult<&'static Command>
     let name = command_name(request)?;
     let command = commands::of(request).map_err(|unknown| match commands::named(name) {
         Some(_) => "Wrong number of args calling Redis command from script".into(),
-        None if commands::unsupported(name).is_some() => unknown,
-        None => "Unknown Redis command called from script".into(),
+        None => match commands::unsupported(name) {
+            Some(group) if SCRIPTABLE_GROUPS.contains(&group) => {
+                FixedLimit::Unsupported(group).into()
+            }
+            Some(_) => unknown,
+            None => "Unknown Redis command called from script".into(),
+        },
     })?;
     if may_write || command.effect == KeyEffect::Reads {
         Ok(command)
@@ -55,12 +63,12 @@ impl JobAttempt<'_, ClientHost> {
         let scripts = &self.front.host.scripts;
         let call = match scripts.call_of(command, request) {
             Ok(call) => call,
+            Err(limit @ Stop::Limit(_)) => return Err(limit.into()),
             Err(stop) => return Ok(stop.into()),
         };
         let interpreter = scripts
             .take_interpreter()
             .map_err(|error| CommandFault::Refused(format!("ERR cannot start Lua: {error}")))?;
-        self.keyspace.set_savepoint(SavepointOf::Script);
         let db = self.keyspace.db;
         let limits = scripts.limits;
         let time_left = self.time_left().map(|left| left + ROUNDING);
@@ -79,18 +87,22 @@ impl JobAttempt<'_, ClientHost> {
             tokio::task::yield_now().await;
         }
         let sha = &call.script.sha;
-        let overrun = match ran? {
+        let cause = match ran? {
             Ok(reply) => return Ok(reply),
             // As in Redis, a script that raises an error keeps its earlier changes.
             Err(ScriptError::Raised(text, line)) => {
                 return Ok(Reply::Error(format!("{text} script: {sha}, on @user_script:{line}.")));
             }
-            Err(ScriptError::Time) => format!("{:?}; see --script-time", limits.time),
-            Err(ScriptError::Memory) => format!("{} bytes; see --script-memory", limits.memory),
+            Err(ScriptError::Overran(Overrun::Time)) => {
+                format!("it takes more than {:?}; see --script-time", limits.time)
+            }
+            Err(ScriptError::Overran(Overrun::Memory)) => {
+                format!("it takes more than {} bytes; see --script-memory", limits.memory)
+            }
+            Err(ScriptError::Overran(Overrun::Fixed(limit))) => limit.to_string(),
         };
-        self.keyspace.roll_back(SavepointOf::Script);
-        Ok(Reply::Error(format!(
-            "ERR script {sha} has changed nothing, because it takes more than {overrun}"
+        Err(CommandFault::ScriptLimit(format!(
+            "ERR script {sha} has changed nothing, because {cause}"
         )))
     }
 
@@ -149,11 +161,14 @@ impl JobAttempt<'_, ClientHost> {
                 Some(Ok((command, request))) => {
                     reply = Some(self.command(command, &request).await?);
                 }
+                Some(Err(Stop::Limit(limit))) => {
+                    return Ok(Err(ScriptError::Overran(Overrun::Fixed(limit))));
+                }
                 Some(Err(stop)) => reply = Some(stop.into()),
                 None => self.pause().await?,
             }
             if self.keyspace.bytes().1 > max_changed {
-                return Ok(Err(ScriptError::Memory));
+                return Ok(Err(ScriptError::Overran(Overrun::Memory)));
             }
         }
     }

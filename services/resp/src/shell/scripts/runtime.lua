@@ -30,6 +30,7 @@ function load(read, name)
         local ok, piece = protected(read)
         piece = shared.as_text(piece)
         if not ok then
+            shared.note_failure(piece)
             return nil, piece
         elseif piece == nil or piece == "" then
             break

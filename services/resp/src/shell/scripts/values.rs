@@ -7,7 +7,8 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 
 use super::clock::ScriptClock;
-use crate::data::{CommandResult, Stop};
+use super::overruns::{Overrun, exceed};
+use crate::data::{CommandResult, FixedLimit, Stop};
 use crate::limits::{MAX_DEPTH, MAX_GENERATED_REPLY, MAX_STRING, WORD_BYTES};
 use crate::protocol::numbers::{float_text, rounded_text};
 use crate::protocol::{Protocol, Reply, Request};
@@ -52,9 +53,8 @@ impl ValueBudget {
     pub(super) fn spend_bytes(&mut self, bytes: usize, depth: usize) -> mlua::Result<()> {
         self.bytes =
             self.bytes.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH).ok_or_else(|| {
-                mlua::Error::runtime(format!(
-                    "a value of a script has at most {MAX_DEPTH} levels and {MAX_GENERATED_REPLY} bytes"
-                ))
+                self.clock.stop(Overrun::Fixed(FixedLimit::ScriptValue));
+                mlua::Error::runtime(FixedLimit::ScriptValue)
             })?;
         Ok(())
     }
@@ -82,9 +82,7 @@ pub(super) fn as_text(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
 pub(super) fn text_to_decode(lua: &Lua, arguments: MultiValue) -> mlua::Result<LuaString> {
     let text = as_text(lua, lua.unpack_multi(arguments)?)?;
     let fits = text.as_bytes().len() <= MAX_STRING;
-    fits.then_some(text).ok_or_else(|| {
-        mlua::Error::runtime(format!("a text to decode has at most {MAX_STRING} bytes"))
-    })
+    fits.then_some(text).ok_or_else(|| exceed(lua, FixedLimit::DecodedText))
 }
 
 fn nested(pairs: Vec<(Reply, Reply)>) -> Reply {
