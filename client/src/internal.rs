@@ -2,9 +2,9 @@
 
 #[cfg(feature = "shell")]
 pub use crate::api::internal::{
-    attempt_of, finish_locks, headroom, ignore_restores, is_on_one_master, limit_ready_results,
-    master_of, read_between, restore_index, run_all, run_wait, server_transports, set_eviction,
-    stamp, table_usage, tablets_of,
+    attempt_of, cluster_version, finish_locks, headroom, ignore_restores, is_on_one_master,
+    limit_ready_results, master_of, read_between, restore_index, run_all, run_wait,
+    server_transports, set_eviction, stamp, table_usage, tablets_of,
 };
 pub use crate::encoded::EncodedOperation;
 pub use crate::range::{RangeReader, ScanStep, SortedEntry, page_bytes, scan_step};

@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Instant;
 
 use ramkeep_rpc::Transport;
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Answer, Headroom, Request, Tablet};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
+use ramkeep_wire::{ProtocolVersion, ServerId};
 
 use super::{Client, Scan, Table, Transaction};
 use crate::encoded::EncodedOperation;
@@ -72,6 +72,14 @@ pub async fn headroom(client: &Client) -> Result<Option<Headroom>, Error> {
         Answer::Headroom(headroom) => Ok(headroom),
         _ => Err(Error::unexpected("the cluster's headroom")),
     }
+}
+
+/// The highest cluster version that the client has heard of. A coordinator tells each connected client when
+/// the version rises.
+#[must_use]
+pub fn cluster_version(client: &Client) -> ProtocolVersion {
+    let versions = client.shards.all.iter().map(|shard| shard.lock().session.cluster_version());
+    versions.max().unwrap_or_default()
 }
 
 /// The transport of each open connection to a server, and whether it uses TLS.

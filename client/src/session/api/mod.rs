@@ -108,6 +108,12 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.has_hash_seed()
     }
 
+    /// The highest cluster version that the session has heard of.
+    #[cfg(feature = "shell")]
+    pub(crate) fn cluster_version(&self) -> ramkeep_wire::ProtocolVersion {
+        self.cluster.version()
+    }
+
     /// This client's id; 0 until it has a client lease.
     #[must_use]
     pub fn client(&self) -> ClientId {
