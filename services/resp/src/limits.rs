@@ -14,8 +14,9 @@ pub const WORD_BYTES: usize = 32;
 pub const MAX_LINE: usize = 64 << 10;
 /// Bytes of the name of a channel.
 pub const MAX_CHANNEL: usize = 64 << 10;
-/// Bytes of a member, or of the name of a field, a group or a consumer.
-pub const MAX_MEMBER: usize = 64 << 10;
+/// Bytes of a member, or of the name of a field, a group or a consumer. Any element of a list can so
+/// become a member.
+pub const MAX_MEMBER: usize = MAX_STRING;
 /// The same below cluster version 20, where each of them must fit a node.
 pub const MAX_SHORT_MEMBER: usize = 64 << 10;
 /// Bytes of a string, of a field's value, or of an element of a list.

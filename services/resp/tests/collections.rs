@@ -18,6 +18,10 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
+    pub(crate) fn with_node_bytes(node_bytes: usize) -> Self {
+        Self { node_bytes: Some(node_bytes), ..Self::default() }
+    }
+
     pub(crate) fn run(&mut self, command: &str) -> Reply {
         self.try_run(command).unwrap()
     }
@@ -75,7 +79,7 @@ fn a_hash_whose_fields_expire_has_the_bytes_of_the_format() {
 /// Objects of a release must be read by every later one, so these bytes never change.
 #[test]
 fn objects_have_the_bytes_of_the_format() {
-    let mut objects = Objects { node_bytes: Some(512), ..Objects::default() };
+    let mut objects = Objects::with_node_bytes(512);
     let long = "x".repeat(1_500);
     for command in [
         "HSET h f v",
@@ -128,7 +132,7 @@ proptest! {
     fn a_long_string_holds_what_a_vector_holds(
         steps in prop::collection::vec((0..3_u8, 0..9_000_usize, 1..6_000_usize), 1..30),
     ) {
-        let mut objects = Objects { node_bytes: Some(128), ..Objects::default() };
+        let mut objects = Objects::with_node_bytes(128);
         let mut model = Vec::new();
         for (letter, (kind, offset, len)) in ('A'..).zip(steps) {
             let text = letter.to_string().repeat(len);

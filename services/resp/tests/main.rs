@@ -4,5 +4,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod collections;
+mod long_keys;
 mod trees;
 mod wholes;

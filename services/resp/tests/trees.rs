@@ -16,7 +16,10 @@ planted::caught! {
     mutants::UNEVEN_SPLIT => a_sorted_set_of_long_members_stays_whole_and_small_in_every_order,
 }
 
-fn gather(objects: &Objects, key: &'static str) -> Option<(CollectionRoot, GatheredParts)> {
+pub(crate) fn gather(
+    objects: &Objects,
+    key: &'static str,
+) -> Option<(CollectionRoot, GatheredParts)> {
     let root = CollectionRoot::read(&objects.all.get(&(0, key.into()))?.value).unwrap();
     let mut parts = GatheredParts::default();
     for number in 1..=root.highest_part() {
@@ -31,7 +34,7 @@ pub(crate) fn check(objects: &Objects, key: &'static str) -> Result<(), TreeFaul
     gather(objects, key).map_or(Ok(()), |(root, parts)| check_invariants(&root, &parts, node_bytes))
 }
 
-fn put(objects: &mut Objects, key: impl Into<Bytes>, value: Vec<u8>) {
+pub(crate) fn put(objects: &mut Objects, key: impl Into<Bytes>, value: Vec<u8>) {
     objects
         .all
         .insert((0, key.into()), StoredValue { value: value.into(), ..StoredValue::default() });

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::thread;
 
-use super::support::{Connection, connect, encode, front, info, objects};
+use super::support::{Connection, connect, encode, front, info, objects, redis, shared_cluster};
 use crate::harness::{Apart, Cluster, await_that};
 
 const MIB: usize = 1 << 20;
@@ -99,6 +99,81 @@ fn strings_elements_and_fields_have_16_mib_and_leave_no_parts() {
     await_that("all parts are gone", || {
         info(&mut redis, "used_memory") < 100 && objects(&cluster, "db0") == 1
     });
+}
+
+#[test]
+fn a_script_moves_jobs_of_70_kb_through_a_sorted_set_in_their_order() {
+    const RESERVE: &str =
+        "local job = redis.call('LPOP', KEYS[1]) redis.call('ZADD', KEYS[2], 100, job) return job";
+    const MIGRATE: &str = "local due = redis.call('ZRANGEBYSCORE', KEYS[2], '-inf', 100) \
+        redis.call('ZREMRANGEBYRANK', KEYS[2], 0, #due - 1) return redis.call('RPUSH', KEYS[1], unpack(due))";
+    let (_cluster, address) = shared_cluster();
+    let mut redis = connect(&address);
+    let job = |number: usize| format!("{}{number:02}", "j".repeat(70_000));
+    for number in (0..12).map(|at| at * 5 % 12) {
+        redis.call(&["RPUSH", "waiting", &job(number)]);
+        let reserved = redis.call(&["EVAL", RESERVE, "2", "waiting", "reserved"]).1;
+        assert!(reserved == job(number), "{reserved:.200}");
+    }
+    assert_eq!(redis.ask(&format!("ZREM reserved {}; ZCARD reserved", job(11))), ":1; :11");
+    assert_eq!(redis.call(&["EVAL", MIGRATE, "2", "waiting", "reserved"]).1, "11");
+    assert!(
+        redis.ask("LRANGE waiting 0 -1")
+            == format!("[{}]", Vec::from_iter((0..11).map(job)).join(" "))
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_and_names_of_fields_have_16_mib_and_leave_no_parts() {
+    let (cluster, _front, mut redis) = start();
+    let name = long_value(16 * MIB);
+    assert_eq!(redis.call(&[&b"SADD"[..], b"s", &name]).1, "1");
+    assert_eq!(redis.call(&[&b"ZADD"[..], b"z", b"1", &name]).1, "1");
+    assert_eq!(redis.call(&[&b"ZINCRBY"[..], b"z", b"1", &name]).1, "2");
+    assert_eq!(redis.call(&[&b"HSET"[..], b"h", &name, b"v"]).1, "1");
+    assert_eq!(redis.call(&[&b"HGET"[..], b"h", &name]).1, "v");
+    assert_eq!(redis.ask("SSCAN s 0 MATCH *absent"), "[0 []]");
+    assert_reads(&mut redis, "ZRANDMEMBER z", &name);
+    assert_reads(&mut redis, "SPOP s", &name);
+    assert_eq!(redis.call(&[&b"ZREM"[..], b"z", &name]).1, "1");
+    assert_eq!(redis.ask("DEL h"), ":1");
+    await_that("all parts are gone", || {
+        info(&mut redis, "used_memory") < 100 && objects(&cluster, "db0") == 0
+    });
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn long_members_pass_through_copies_exports_and_snapshots() {
+    const PATIENT: &str = "--deadline=90s";
+    let (cluster, _front, mut ours) = start();
+    let (_redis, address) = redis(&[]);
+    let mut theirs = connect(&address);
+    for (at, bytes) in [MIB, 70_000, 70_000].into_iter().enumerate() {
+        let commands = "ZADD z 1 #; SADD s #; HSET h # v; XADD x * # v; XGROUP CREATE x # 0; \
+            XREADGROUP GROUP # # STREAMS x >";
+        theirs.ask(&commands.replace('#', &format!("{}{}", "m".repeat(bytes), 9 - at)));
+    }
+    cluster.json(&["resp", "copy", &format!("redis://{address}"), PATIENT]);
+    let exported = cluster.run(&["export", "db0", PATIENT]).0.stdout;
+    cluster.run_with(&["load", "-", "--json", "--table", "db1", PATIENT], &exported).json();
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().to_str().unwrap();
+    cluster.json(&["snapshot", "create", place, "--table", "db0", PATIENT]);
+    cluster.json(&["snapshot", "restore", place, "--table", "db0", "--as", "db2", PATIENT]);
+    assert_eq!(ours.ask("MOVE z 3; MOVE s 3; COPY h h DB 3; COPY x x DB 3"), ":1; :1; :1; :1");
+
+    let group = format!("{}9", "m".repeat(MIB));
+    let read =
+        format!("ZRANGE z 0 -1; ZINTER 2 s z; HGET h {group}; XRANGE x - +; XPENDING x {group}");
+    let expected = theirs.ask(&read);
+    for db in 1..=3 {
+        ours.ask(&format!("SELECT {db}"));
+        assert!(ours.ask(&read) == expected, "db{db}");
+        let checked = cluster.json(&["resp", "check", "--table", &format!("db{db}"), PATIENT]);
+        assert!(checked["collections"] == 4 && checked["damaged"] == 0, "{checked}");
+    }
 }
 
 #[test]

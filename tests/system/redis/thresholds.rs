@@ -8,15 +8,15 @@ use fastrand::Rng;
 use ramkeep_cluster::{Binary, Up};
 
 use super::differential::{assert_balanced, replies, seeds};
-use super::generator::DrawnCommand;
-use super::support::{connect, redis};
+use super::generator::{DrawnCommand, Generator};
+use super::support::{cluster, connect, redis};
 use crate::harness::{binary, release_binary};
 
-/// A longer varint, a long key, the fractions of a node, a short list's root, and the longest member.
-const MEMBER_THRESHOLDS: [usize; 13] =
-    [20, 128, 230, 490, 660, 750, 800, 1_000, 1_100, 2_020, 8_170, 16_384, 64 << 10];
-/// A piece, the longest element in a leaf, and the longest object.
-const VALUE_THRESHOLDS: [usize; 3] = [128 << 10, 900 << 10, 1 << 20];
+/// A longer varint, a large key, the fractions of a node, and a short list's root.
+const SMALL_THRESHOLDS: [usize; 12] =
+    [20, 128, 230, 490, 660, 750, 800, 1_000, 1_100, 2_020, 8_170, 16_384];
+/// The longest key in a node, a piece, the longest element in a leaf, and the longest object.
+const LARGE_THRESHOLDS: [usize; 4] = [(64 << 10) + 56, 128 << 10, 900 << 10, 1 << 20];
 /// A size differs from its threshold by up to this number of bytes.
 const JITTER: usize = 24;
 const MAX_ELEMENTS: usize = 300;
@@ -29,8 +29,6 @@ struct TypeCommands {
     remove: &'static str,
     read: &'static str,
     read_all: &'static str,
-    /// Whether an element may be longer than a member.
-    is_value: bool,
 }
 
 const TYPES: [TypeCommands; 8] = [
@@ -39,56 +37,48 @@ const TYPES: [TypeCommands; 8] = [
         remove: "zrem k #|zpopmin k|zpopmax k 2|zremrangebyscore k % %|zremrangebyrank k @ %",
         read: "zrank k #|zscore k #|zcard k|zrange k @ @|zcount k @ %|zadd k xx @ #",
         read_all: "zrange k 0 -1 withscores",
-        is_value: false,
     },
     TypeCommands {
         add: "zadd k 0 #",
         remove: "zrem k #|zremrangebylex k [# [#",
         read: "zlexcount k - (#|zrevrank k #|zrangebylex k (# + limit 0 2",
         read_all: "zrevrange k 0 -1",
-        is_value: false,
     },
     TypeCommands {
         add: "sadd k #",
         remove: "srem k #|smove k other #",
         read: "sismember k #|scard k",
         read_all: "~smembers k",
-        is_value: false,
     },
     TypeCommands {
         add: "hset k # %|hincrby k # %",
         remove: "hdel k #",
         read: "hget k #|hlen k",
         read_all: "~hgetall k",
-        is_value: false,
     },
     TypeCommands {
         add: "hset k % #",
         remove: "hdel k %|hset k % short",
         read: "hget k @|hstrlen k %|hlen k",
         read_all: "~hgetall k",
-        is_value: true,
     },
     TypeCommands {
         add: "rpush k #|lpush k #|linsert k before @ #; rpush k %",
         remove: "lpop k|rpop k 2|lrem k 1 #|lmove k other left right|ltrim k 1 -2",
         read: "lindex k %|llen k|lset k % #",
         read_all: "lrange k 0 -1",
-        is_value: true,
     },
     TypeCommands {
         add: "xadd k ^ field #|xadd k ^ field #; xgroup create k g 0; xreadgroup group g c streams k >",
         remove: "xdel k %; xack k g %|xtrim k minid @|xtrim k maxlen %",
         read: "xrange k % + count 2|xlen k|xpending k g",
         read_all: "xrange k - +",
-        is_value: true,
     },
     TypeCommands {
         add: "append k #|setrange k %000 #",
         remove: "set k #|setbit k %000 1",
         read: "strlen k|getrange k %000 %099",
         read_all: "get k",
-        is_value: true,
     },
 ];
 
@@ -104,15 +94,13 @@ impl KeyLife {
     fn new(seed: u64) -> Self {
         let mut random = Rng::with_seed(seed);
         let commands = &TYPES[seed as usize % TYPES.len()];
-        let mut thresholds = MEMBER_THRESHOLDS.to_vec();
-        thresholds.extend(VALUE_THRESHOLDS.iter().filter(|_| commands.is_value));
+        let mut thresholds = [&SMALL_THRESHOLDS[..], &LARGE_THRESHOLDS].concat();
         random.shuffle(&mut thresholds);
         thresholds.truncate(random.choice([1, 1, 2, 3]).unwrap());
-        let longest = if commands.is_value { usize::MAX } else { 64 << 10 };
         let count = (MAX_BYTES / thresholds.iter().max().unwrap()).clamp(4, MAX_ELEMENTS);
         let elements = (0..count).map(|number| {
             let around = random.choice(&thresholds).unwrap() + random.usize(..=2 * JITTER);
-            let size = around.saturating_sub(JITTER).clamp(4, longest);
+            let size = around.saturating_sub(JITTER).max(4);
             format!("{}{number:04}", ".".repeat(size - 4))
         });
         Self { elements: elements.collect(), random, commands, changes: 0 }
@@ -158,6 +146,50 @@ fn one_seed_of_each_type_gets_the_replies_of_redis() {
 #[ignore = "needs redis-server and `cargo build --release -p ramkeep`"]
 fn every_size_and_order_gets_the_replies_of_redis() {
     compare(&release_binary(), seeds());
+}
+
+/// Gives each member, field, group and consumer of a drawn command the same long beginning.
+fn lengthened(command: DrawnCommand, beginning: &str) -> DrawnCommand {
+    let lengthen = |word: String| {
+        let (bound, name) = word.split_at(usize::from(word.starts_with(['[', '('])));
+        let is_name = matches!(name.as_bytes(), [b'm' | b'g', b'0'..=b'9'] | b"ada" | b"bob");
+        if is_name { [bound, beginning, name].concat() } else { word }
+    };
+    DrawnCommand { words: command.words.into_iter().map(lengthen).collect(), ..command }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn random_commands_on_long_members_get_the_replies_of_redis() {
+    let (cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    // The generator draws only a few different members for these seeds.
+    for seed in seeds().filter(|seed| seed % 12 == 0) {
+        both.iter_mut().for_each(|server| drop(server.ask("FLUSHALL")));
+        let mut generator = Generator::new(seed);
+        let beginning = "m".repeat(generator.random.usize(66_000..140_000));
+        for round in 0..1_000 {
+            let command = [lengthened(generator.command(), &beginning)];
+            let [ours, theirs] = both.each_mut().map(|server| {
+                let mut reply = replies(server, &command, false).remove(0);
+                // An error of the front quotes only the beginning of a long name.
+                if reply.1.starts_with("NOGROUP") {
+                    reply.1.truncate(100);
+                }
+                reply
+            });
+            let shown = |text: String| text.replace(&beginning, "...");
+            assert!(
+                ours == theirs,
+                "seed {seed}, round {round}: {:.200}\n  ours  {:.300}\n  Redis {:.300}",
+                shown(command[0].words.join(" ")),
+                shown(ours.to_string()),
+                shown(theirs.to_string())
+            );
+        }
+        assert_balanced(&cluster.up, &format!("seed {seed}"));
+    }
 }
 
 fn compare(binary: &Binary, seeds: Range<u64>) {

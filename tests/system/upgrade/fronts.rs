@@ -67,3 +67,27 @@ fn a_front_of_the_latest_release_shares_all_types_with_a_new_one_in_the_cluster_
         assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
     }
 }
+
+#[test]
+#[ignore = "builds the latest release from the git history"]
+fn a_front_of_the_latest_release_refuses_a_collection_with_long_members_and_harms_none() {
+    let job = "j".repeat(70_000);
+    let cluster = up(&of_commit(LATEST_RELEASE), &[]);
+    let [_, (_new, mut new)] = fronts(&cluster);
+    new.refuses(&format!("ZADD z 1 {job}"), "until you run `ramkeep upgrade finish`");
+
+    let cluster = up(&harness::binary(), &[]);
+    let [(_old, mut old), (_new, mut new)] = fronts(&cluster);
+    let fill = "ZADD z 1 # 2 a; SADD s # a; HSETEX h EX 9000 FIELDS 2 # v a v; \
+        XGROUP CREATE x ## 0 MKSTREAM";
+    assert_eq!(new.ask(&fill.replace('#', &job)), ":2; :2; :1; +OK");
+    for command in ["ZCARD z", "ZADD z 3 b", "SMEMBERS s", "HGET h a", "XLEN x", "RENAME z y"] {
+        old.refuses(command, "the collection is damaged");
+    }
+    let old_tool = of_commit(LATEST_RELEASE).against(&cluster.coordinators.join(","));
+    for arguments in [&["resp", "check", "--repair"][..], &["export", "db0"]] {
+        assert!(!old_tool.run(arguments, b"").unwrap().status.success(), "{arguments:?}");
+    }
+    assert_eq!(new.ask(&format!("ZRANK z {job}; SCARD s; HGET h {job}; XLEN x")), ":0; :2; v; :0");
+    assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
+}

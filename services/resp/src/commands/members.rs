@@ -112,8 +112,10 @@ pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType)
 fn matching(
     keyspace: &mut Keyspace,
     members: Vec<Entry>,
-    pattern: &Pattern,
+    pattern: &[u8],
 ) -> CommandResult<Vec<Entry>> {
+    let longest = members.iter().map(|member| member.key.len()).max().unwrap_or(0);
+    let pattern = Pattern::for_members(pattern, longest, &mut keyspace.meter)?;
     keyspace.meter.take(members.len(), size_of::<Entry>())?;
     let mut steps = PatternSteps::default();
     let mut found = Vec::new();
@@ -132,7 +134,7 @@ pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -
     let options = ScanOptions::read(args, ScanSubject::Members)?;
     let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
     if let Some(pattern) = &options.pattern {
-        found = matching(keyspace, found, &Pattern::new(pattern))?;
+        found = matching(keyspace, found, pattern)?;
     }
     let words = in_order(keyspace, kind, found)?.into_iter().flat_map(|Entry { key, value }| {
         let value = match kind {

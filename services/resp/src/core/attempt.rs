@@ -95,6 +95,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
         keyspace.keeps_strings_whole = front.host.keeps_strings_whole();
+        keyspace.stores_long_keys = front.host.stores_long_keys();
         keyspace.placement = Some(front.databases.clone());
         Ok(Self {
             front,

@@ -86,6 +86,11 @@ pub trait FrontHost: Debug + Sized + 'static {
         false
     }
 
+    /// Whether the cluster version allows members and names of over 64 KiB.
+    fn stores_long_keys(&self) -> bool {
+        true
+    }
+
     fn key_hasher(&self) -> KeyHasher;
 
     /// Runs operations concurrently. They take effect in any order, but the results keep theirs.

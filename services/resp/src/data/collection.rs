@@ -17,8 +17,8 @@ use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
 use super::{
-    CollectionRoot, CommandResult, Entry, FixedLimit, KeyType, Keyspace, OBJECT_HEADER, REGISTRY, StoredValue,
-    each, object_key, part_key,
+    CollectionRoot, CommandResult, Entry, FixedLimit, KeyType, Keyspace, OBJECT_HEADER, REGISTRY,
+    StoredValue, each, object_key, part_key,
 };
 use crate::limits::{MAX_MEMBER, MAX_STRING};
 
@@ -132,7 +132,7 @@ impl Collection {
             kind: if kind.is_hash() { KeyType::Hash } else { kind },
             expires: None,
             added: 0,
-            tree: Tree::default(),
+            tree: Tree::new(kind),
             deadlines: FieldDeadlines::default(),
             now: 0,
             overdue: 0,
@@ -283,7 +283,7 @@ impl Collection {
         if count == 0 {
             return Ok(());
         }
-        let overdue = self.deadlines.earliest(&mut self.tree, keyspace, count)?;
+        let overdue = self.deadlines.earliest(&mut self.tree, keyspace, count, PURGE_MEMORY)?;
         // Their leaves are fetched together, but not the pieces of long values.
         each(&overdue, |field| {
             let deadline = self.deadlines.prefetch(&mut self.tree, keyspace, field);
@@ -334,7 +334,7 @@ impl Collection {
     /// Removes all elements without reading them.
     pub(crate) fn clear(&mut self) {
         self.is_changed |= self.len() > 0;
-        self.tree = Tree::default();
+        self.tree = Tree::new(self.kind);
     }
 
     /// The number of elements.

@@ -235,17 +235,17 @@ impl FieldDeadlines {
         Ok(rank.saturating_sub(self.first_rank(tree)))
     }
 
-    /// The `count` fields with the earliest deadlines.
+    /// The `count` fields with the earliest deadlines, or fewer if their long names exceed `bytes`.
     pub(super) fn earliest(
         self,
         tree: &mut Tree,
         keyspace: &mut Keyspace,
         count: u64,
+        bytes: usize,
     ) -> CommandResult<Vec<Bytes>> {
         let first = self.first_rank(tree);
-        each(tree.range(keyspace, first..first + count)?, |entry| {
-            Ok(parse(&entry).ok_or_else(damaged)?.0)
-        })
+        let ranks = tree.ranks_within(keyspace, first..first + count, bytes)?;
+        each(tree.range(keyspace, ranks)?, |entry| Ok(parse(&entry).ok_or_else(damaged)?.0))
     }
 
     /// Updates the times in the summary, before the root is written. The horizon stays while it covers a field.
@@ -255,7 +255,7 @@ impl FieldDeadlines {
         keyspace: &mut Keyspace,
     ) -> CommandResult<()> {
         let times = each([self.first_rank(tree), tree.len().saturating_sub(1)], |rank| {
-            Ok(tree.range(keyspace, rank..rank + 1)?.first().and_then(parse).ok_or_else(damaged)?.1)
+            Ok(tree.stored_entry(keyspace, rank)?.as_ref().and_then(parse).ok_or_else(damaged)?.1)
         })?;
         self.set_first(times[0]);
         self.last = if self.fields(tree) == self.count { times[1] } else { 0 };

@@ -1,7 +1,7 @@
 //! How full a node is, and where a full node is split.
 //!
-//! The *weight* of a node is its size, except that a long key counts only as an eighth of a node. A parent
-//! repeats the first key of each child. So nodes with long keys must be larger, or the tree would be deep
+//! The *weight* of a node is its size, except that a large key counts only as an eighth of a node. A parent
+//! repeats the first key of each child. So nodes with large keys must be larger, or the tree would be deep
 //! and consist mostly of repeated keys.
 //!
 //! # Invariants
@@ -9,12 +9,12 @@
 //! 2. A split gives no sparse node, except for a leaf beside a large value (rule `keep-trees-shallow`).
 //!
 //! # Rejected alternatives
-//! - **Shortened keys in inner nodes.** They would make nodes with long keys smaller, but fronts of
+//! - **Shortened keys in inner nodes.** They would make nodes with large keys smaller, but fronts of
 //!   releases 0.1.1 and 0.1.2 would insert into the wrong leaf.
 //!
 //! # Limits
 //! - A removal in a full cluster merges no nodes.
-//! - A change among long members rewrites about six of them for each level of the tree.
+//! - A change among members of up to 64 KiB rewrites about six of them for each level of the tree.
 
 use std::ops::Range;
 
@@ -22,14 +22,15 @@ use ramkeep_wire::limits::MAX_VALUE;
 
 use super::NODE_BYTES;
 use super::node::{CHILD_LEN, TreeNode};
-use crate::limits::MAX_MEMBER;
+use crate::limits::MAX_SHORT_MEMBER;
 
-/// The number of long keys that fill a node.
-const LONG_KEYS_PER_NODE: usize = 8;
-/// A longer key counts twice. Only streams have such keys, which name both a group and a consumer.
-const MAX_SINGLE_KEY: usize = MAX_MEMBER + 64;
+/// The number of large keys that fill a node.
+const LARGE_KEYS_PER_NODE: usize = 8;
+/// A longer key is [in pieces](super::long_keys), or else counts twice. Only streams have the second kind,
+/// which names both a group and a consumer.
+pub(super) const MAX_SINGLE_KEY: usize = MAX_SHORT_MEMBER + 64;
 
-const _: () = assert!(LONG_KEYS_PER_NODE * MAX_SINGLE_KEY + 2 * NODE_BYTES < MAX_VALUE);
+const _: () = assert!(LARGE_KEYS_PER_NODE * MAX_SINGLE_KEY + 2 * NODE_BYTES < MAX_VALUE);
 
 fn entry_weight(node: &TreeNode, at: usize, node_bytes: usize) -> usize {
     let size = node.size_of(at..at + 1);
@@ -39,7 +40,7 @@ fn entry_weight(node: &TreeNode, at: usize, node_bytes: usize) -> usize {
     }
     let shares = if key_len > MAX_SINGLE_KEY { 2 } else { 1 };
     let of_value = node.value_len(at).saturating_sub(CHILD_LEN);
-    size.min(shares * (node_bytes / LONG_KEYS_PER_NODE) + of_value)
+    size.min(shares * (node_bytes / LARGE_KEYS_PER_NODE) + of_value)
 }
 
 fn weight(node: &TreeNode, entries: Range<usize>, node_bytes: usize) -> usize {

@@ -14,7 +14,7 @@ use super::{CommandResult, FixedLimit, Stop};
 pub(crate) const BY_SCORE: u8 = u8::MAX;
 /// Bytes of such an entry before its member.
 pub(crate) const SCORE_END: usize = 9;
-/// The size above which a node is split, unless it has one entry or a few long keys.
+/// The size above which a node is split, unless it has one entry or a few large keys.
 pub const NODE_BYTES: usize = 2_048;
 /// The longest element that stays in its leaf. Releases without pieces write these too.
 pub(super) const MAX_INLINE_ELEMENT: usize = 900 << 10;

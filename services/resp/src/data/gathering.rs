@@ -59,15 +59,26 @@ impl GatheredParts {
         TreeNode::of_part(self.latest.get(&number)?.clone())
     }
 
-    /// The entries of a leaf with their whole values. `None` for one that lacks a piece.
+    fn join(&self, pieces: &[Child]) -> Option<Bytes> {
+        let bodies = pieces.iter().map(|piece| Some(self.node(*piece)?.body));
+        Some(bodies.collect::<Option<Vec<Bytes>>>()?.concat().into())
+    }
+
+    /// The whole key of an entry. `None` if it lacks a piece.
+    pub(super) fn key(&self, node: &TreeNode, at: usize) -> Option<Bytes> {
+        if node.has_long_key(at) {
+            self.join(&node.key_pieces(at))
+        } else {
+            Some(node.entry(at).key)
+        }
+    }
+
+    /// The entries of a leaf with their whole keys and values. `None` for one that lacks a piece.
     pub(super) fn elements(&self, leaf: &TreeNode) -> impl Iterator<Item = Option<Entry>> {
         (0..leaf.len()).map(|at| {
-            let mut entry = leaf.entry(at);
-            if leaf.is_long(at) {
-                let pieces = leaf.children_of(at..at + 1).map(|piece| Some(self.node(piece)?.body));
-                entry.value = pieces.collect::<Option<Vec<Bytes>>>()?.concat().into();
-            }
-            Some(entry)
+            let value =
+                if leaf.is_long(at) { self.join(&leaf.pieces(at))? } else { leaf.entry(at).value };
+            Some(Entry { key: self.key(leaf, at)?, value })
         })
     }
 

@@ -4,10 +4,10 @@
 //! 1. A pattern is read once. After that each of its items takes one step, however long it is written.
 //! 2. The steps for all texts together grow only with the bytes of those texts.
 
-use super::{CommandResult, FixedLimit};
+use super::{CommandResult, FixedLimit, Meter};
 use crate::limits::{MAX_CHANNEL, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
 
-/// Maximum length of a key, a member or a channel.
+/// Maximum length of a key or a channel.
 const MAX_TEXT: usize = MAX_CHANNEL;
 const _: () = assert!(ramkeep_wire::limits::MAX_KEY <= MAX_TEXT);
 
@@ -106,13 +106,28 @@ impl PatternItem {
 }
 
 impl Pattern {
-    /// Parses a pattern. Any bytes are valid.
+    /// Parses a pattern for keys or channels. Any bytes are valid.
     #[must_use]
-    pub fn new(mut text: &[u8]) -> Self {
+    pub fn new(text: &[u8]) -> Self {
+        Self::parse(text, MAX_TEXT)
+    }
+
+    /// Parses a pattern for members of up to `longest` bytes, and charges its memory.
+    pub(crate) fn for_members(
+        text: &[u8],
+        longest: usize,
+        meter: &mut Meter,
+    ) -> CommandResult<Self> {
+        // A star may stand in front of each other item, and the vector grows by doubling.
+        meter.take(2 * text.len().min(2 * (longest + 1)), size_of::<PatternItem>())?;
+        Ok(Self::parse(text, longest))
+    }
+
+    fn parse(mut text: &[u8], longest: usize) -> Self {
         let mut items = Vec::new();
         let mut shortest = 0;
         // A pattern that needs more bytes than any text has never matches, whatever follows.
-        while shortest <= MAX_TEXT
+        while shortest <= longest
             && let Some(item) = PatternItem::read(&mut text)
         {
             if item != PatternItem::Star {
@@ -136,8 +151,9 @@ impl Pattern {
     /// # Errors
     /// If that takes more steps than are left.
     pub fn is_match(&self, mut text: &[u8], steps: &mut PatternSteps) -> CommandResult<bool> {
-        steps.allowed += (text.len() + 1) * PATTERN_STEPS_PER_BYTE;
-        steps.allowed = steps.allowed.min(steps.spent + PATTERN_STEPS);
+        let of_text = (text.len() + 1) * PATTERN_STEPS_PER_BYTE;
+        // Unused steps do not pile up, but a long member gets all of its own.
+        steps.allowed = (steps.allowed + of_text).min(steps.spent + PATTERN_STEPS.max(of_text));
         let mut items = &self.0[..];
         // Only the last star backtracks, so the worst case is the product of the two lengths.
         let mut star: Option<(&[PatternItem], &[u8])> = None;
@@ -219,6 +235,9 @@ mod tests {
     fn a_pattern_that_tries_too_much_again_is_refused() {
         let key = "a".repeat(60_000);
         assert_eq!(is_match(format!("{}b", "a*".repeat(50)), &key), Ok(false));
-        assert_eq!(is_match(format!("*{}b", &key[..30_000]), &key), Err(FixedLimit::PatternSteps.into()));
+        assert_eq!(
+            is_match(format!("*{}b", &key[..30_000]), &key),
+            Err(FixedLimit::PatternSteps.into())
+        );
     }
 }

@@ -82,7 +82,7 @@ impl InvariantWalk<'_> {
             require(self.visited.insert(child.number), TreeFault::Counts)?;
             let below = self.parts.node(child).ok_or(TreeFault::Counts)?;
             if below.level != PIECE {
-                require(node.key(at) == below.key(0), TreeFault::Order)?;
+                require(node.encoded_key(at) == below.encoded_key(0), TreeFault::Order)?;
                 self.record_fill(&below);
                 self.visit(&below)?;
             }
@@ -99,11 +99,11 @@ impl InvariantWalk<'_> {
     }
 
     fn visit_keys(&mut self, leaf: &TreeNode) -> Result<(), TreeFault> {
-        for entry in (0..leaf.len()).map(|at| leaf.entry(at)) {
-            let key = entry.key;
+        for at in 0..leaf.len() {
+            let key = self.parts.key(leaf, at).ok_or(TreeFault::Counts)?;
             require(self.last_key.as_ref().is_none_or(|last| *last < key), TreeFault::Order)?;
             if self.kind == KeyType::SortedSet {
-                require(self.pair(&key, entry.value), TreeFault::Unpaired)?;
+                require(self.pair(&key, leaf.entry(at).value), TreeFault::Unpaired)?;
             }
             self.last_key = Some(key);
         }

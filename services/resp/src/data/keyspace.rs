@@ -180,6 +180,8 @@ pub struct Keyspace {
     pub node_bytes: usize,
     /// Whether a string that fits one object stays one, even if it is changed in part.
     pub keeps_strings_whole: bool,
+    /// Whether the cluster version allows [long keys](super::long_keys) in collections.
+    pub(crate) stores_long_keys: bool,
     /// Puts changed parts beside their roots.
     pub placement: Option<Rc<dyn PartPlacement>>,
     /// Whether a collection with parts is changed. By default, such a change survives a power failure.
@@ -234,6 +236,7 @@ impl Keyspace {
             db,
             node_bytes: NODE_BYTES,
             keeps_strings_whole: false,
+            stores_long_keys: true,
             placement: None,
             changes_large_collection: false,
             has_blocked: false,

@@ -14,6 +14,7 @@ mod invariants;
 mod key_clocks;
 mod keyspace;
 mod listing;
+mod long_keys;
 mod memory;
 mod merging;
 mod meter;

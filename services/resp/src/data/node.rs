@@ -3,22 +3,25 @@
 //! ```text
 //!  part:    stamp u64 | level | entry ...
 //!  entry:   key length | key | value length | value       the lengths are varints
+//!  or:      head length | head | pieces length | child ... | value length | value
 //!  child:   number u32 | count u64 | stamp u64            big-endian
 //! ```
 //!
 //! # Invariants
 //! 1. Each entry of an inner node has one [`Child`] as its value.
 //! 2. The value of a *long* entry of a leaf lists the *pieces* that hold the element.
+//! 3. An entry with a [long key](super::long_keys) has the key's head, and lists the pieces of the key.
 
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 
-use super::format::{read_number, write_bytes, write_number};
+use super::format::{read_number, write_number};
 
 /// The level of a piece. No tree is so high.
 pub(super) const PIECE: u64 = 64;
-/// Added to the length of a long entry's value. Releases without pieces refuse such a node.
+/// Added to the length of a long entry's value, and of a long key's head. Releases without such pieces refuse
+/// the node.
 const LONG: u64 = 1 << 32;
 /// Bytes of a [`Child`].
 pub(super) const CHILD_LEN: usize = 20;
@@ -53,6 +56,7 @@ struct EntrySpan {
     value: u32,
     end: u32,
     is_long: bool,
+    has_long_key: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,17 +84,24 @@ impl Child {
         out.extend_from_slice(&self.stamp.to_be_bytes());
     }
 
-    /// Appends its entry for an inner node.
-    pub(super) fn write_entry(self, key: &[u8], out: &mut Vec<u8>) {
-        write_bytes(out, key);
+    /// Appends its entry for an inner node. `node` is the child itself.
+    pub(super) fn write_entry(self, node: &TreeNode, out: &mut Vec<u8>) {
+        out.extend_from_slice(node.encoded_key(0));
         out.push(CHILD_LEN as u8);
         self.write(out);
     }
 }
 
-/// Appends a long entry.
-pub(super) fn write_long_entry(key: &[u8], pieces: &[Child], out: &mut Vec<u8>) {
-    write_bytes(out, key);
+/// Appends the key of an entry, if that key is in pieces.
+pub(super) fn write_long_key(head: &[u8], pieces: &[Child], out: &mut Vec<u8>) {
+    write_number(out, LONG + head.len() as u64);
+    out.extend_from_slice(head);
+    write_number(out, (pieces.len() * CHILD_LEN) as u64);
+    pieces.iter().for_each(|piece| piece.write(out));
+}
+
+/// Appends the value of a long entry.
+pub(super) fn write_long_value(pieces: &[Child], out: &mut Vec<u8>) {
     write_number(out, LONG + (pieces.len() * CHILD_LEN) as u64);
     out.reserve(pieces.len() * CHILD_LEN);
     pieces.iter().for_each(|piece| piece.write(out));
@@ -105,8 +116,14 @@ impl EntrySpan {
             mut rest => Some((read_number(&mut rest)?, body.len() - rest.len())),
         };
         let (key_len, key) = length_at(start)?;
-        let key_end = key.checked_add(key_len as usize)?;
-        let (value_len, value) = length_at(key_end)?;
+        let key_end = key.checked_add((key_len & !LONG) as usize)?;
+        let has_long_key = key_len & LONG != 0;
+        let mut behind_key = key_end;
+        if has_long_key {
+            let (pieces_len, pieces) = length_at(key_end)?;
+            behind_key = pieces.checked_add(pieces_len as usize)?;
+        }
+        let (value_len, value) = length_at(behind_key)?;
         let end = value.checked_add((value_len & !LONG) as usize)?;
         (end <= body.len()).then_some(Self {
             key: key as u32,
@@ -114,11 +131,20 @@ impl EntrySpan {
             value: value as u32,
             end: u32::try_from(end).ok()?,
             is_long: value_len & LONG != 0,
+            has_long_key,
         })
     }
 
     fn key(self) -> Range<usize> {
         self.key as usize..self.key_end as usize
+    }
+
+    /// The references to the pieces of a long key. Another key has an empty range at its end.
+    fn key_pieces(self, body: &[u8]) -> Range<usize> {
+        let mut rest = &body[self.key_end as usize..];
+        let len = self.has_long_key.then(|| read_number(&mut rest)).flatten().unwrap_or(0);
+        let start = body.len() - rest.len();
+        start..start + len as usize
     }
 
     fn value(self) -> Range<usize> {
@@ -143,12 +169,15 @@ impl TreeNode {
             let value = &body[span.value()];
             // Sums of counts must not overflow.
             let is_child = |bytes: &[u8]| bytes.len() == CHILD_LEN && bytes[4..7] == [0; 3];
-            let is_valid = if span.is_long {
-                level == 0 && !value.is_empty() && value.chunks(CHILD_LEN).all(is_child)
+            let are_pieces =
+                |bytes: &[u8]| !bytes.is_empty() && bytes.chunks(CHILD_LEN).all(is_child);
+            let is_valid_key = !span.has_long_key || are_pieces(&body[span.key_pieces(&body)]);
+            let is_valid_value = if span.is_long {
+                level == 0 && are_pieces(value)
             } else {
                 level == 0 || is_child(value)
             };
-            spans.push(is_valid.then_some(span)?);
+            spans.push((is_valid_key && is_valid_value).then_some(span)?);
             start = span.end as usize;
         }
         Some(Self { stamp: 0, level, body, spans, count: 0 }.counted())
@@ -203,8 +232,23 @@ impl TreeNode {
         self.spans.len()
     }
 
+    /// The key of an entry, or the head of a long key.
     pub(super) fn key(&self, at: usize) -> &[u8] {
         &self.body[self.spans[at].key()]
+    }
+
+    /// All bytes of an entry in front of its value's length.
+    pub(super) fn encoded_key(&self, at: usize) -> &[u8] {
+        &self.body[self.start(at)..self.spans[at].key_pieces(&self.body).end]
+    }
+
+    pub(super) fn has_long_key(&self, at: usize) -> bool {
+        self.spans[at].has_long_key
+    }
+
+    /// The pieces of an entry's key. Only a long key has any.
+    pub(super) fn key_pieces(&self, at: usize) -> Vec<Child> {
+        self.pieces_in(self.spans[at].key_pieces(&self.body))
     }
 
     /// The stored bytes of an entry's value.
@@ -212,9 +256,9 @@ impl TreeNode {
         self.spans[at].value().len()
     }
 
-    /// The number of entries at its front whose keys pass a test.
-    pub(super) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        self.spans.partition_point(|span| is_before(&self.body[span.key()]))
+    /// Finds a key in a node without long keys, as `slice::binary_search` does.
+    pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        self.spans.binary_search_by(|span| self.body[span.key()].cmp(key))
     }
 
     /// An entry as it is stored.
@@ -269,10 +313,16 @@ impl TreeNode {
         }
     }
 
-    /// The byte ranges of these entries' references to parts.
+    /// The byte ranges of these entries' references to their own parts. An inner entry does not own the pieces
+    /// of its key.
     fn references(&self, entries: Range<usize>) -> impl DoubleEndedIterator<Item = Range<usize>> {
         let all = self.spans[entries].iter();
-        all.filter(|span| span.is_long || self.level > 0).map(|span| span.value())
+        let all = all.filter(|span| span.is_long || span.has_long_key || self.level > 0);
+        all.flat_map(|span| {
+            let of_key = if self.level == 0 { span.key_pieces(&self.body) } else { 0..0 };
+            let of_value = if span.is_long || self.level > 0 { span.value() } else { 0..0 };
+            [of_key, of_value]
+        })
     }
 
     /// The children or the pieces of these entries.
@@ -285,9 +335,13 @@ impl TreeNode {
         all.map(move |bytes| Child::read(bytes, level))
     }
 
-    /// The pieces of a long entry.
+    /// The pieces of a long entry's value.
     pub(super) fn pieces(&self, at: usize) -> Vec<Child> {
-        let (all, _) = self.body[self.spans[at].value()].as_chunks::<CHILD_LEN>();
+        self.pieces_in(self.spans[at].value())
+    }
+
+    fn pieces_in(&self, references: Range<usize>) -> Vec<Child> {
+        let (all, _) = self.body[references].as_chunks::<CHILD_LEN>();
         all.iter().map(|bytes| Child::read(bytes, PIECE)).collect()
     }
 

@@ -6,12 +6,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::format::{MAX_INLINE_ELEMENT, scaled, write_bytes};
-use super::node::{Child, PIECE, TreeNode, write_long_entry};
+use super::node::{Child, PIECE, TreeNode, write_long_value};
 use super::tree::{Tree, damaged};
 use super::{CommandResult, Entry, Keyspace, each};
 
-/// The size of the pieces of an element, which is only replaced whole.
-const PIECE_BYTES: usize = 128 << 10;
+/// The size of the pieces of an element or a key, which is only replaced whole.
+pub(super) const PIECE_BYTES: usize = 128 << 10;
 /// The size of the pieces of a string. A change rewrites one piece and the root, which for the longest
 /// string is about as large.
 pub(super) const STRING_PIECE_BYTES: usize = 16 << 10;
@@ -35,7 +35,7 @@ pub(super) fn covering(pieces: &[Child], bytes: &Range<usize>) -> Range<usize> {
 }
 
 impl Tree {
-    /// An entry of a loaded leaf, with its whole value.
+    /// An entry of a loaded leaf, with its whole key and value.
     pub(super) fn element(
         &mut self,
         keyspace: &mut Keyspace,
@@ -43,12 +43,31 @@ impl Tree {
         at: usize,
     ) -> CommandResult<Entry> {
         let node = self.node(leaf);
-        let mut entry = node.entry(at);
-        if node.is_long(at) {
-            let pieces = node.pieces(at);
-            entry.value = self.join(keyspace, &pieces)?;
+        if !node.has_long_key(at) && !node.is_long(at) {
+            return Ok(node.entry(at));
         }
-        Ok(entry)
+        let key = match &node.key_pieces(at)[..] {
+            [] => Ok(node.entry(at).key),
+            pieces => self.join(keyspace, pieces),
+        };
+        // The error is deferred, so that one fetch brings the pieces of both.
+        let value = self.value(keyspace, leaf, at);
+        Ok(Entry { key: key?, value: value? })
+    }
+
+    /// The whole value of an entry of a loaded leaf.
+    pub(super) fn value(
+        &mut self,
+        keyspace: &mut Keyspace,
+        leaf: Option<u32>,
+        at: usize,
+    ) -> CommandResult<Bytes> {
+        let node = self.node(leaf);
+        if !node.is_long(at) {
+            return Ok(node.entry(at).value);
+        }
+        let pieces = node.pieces(at);
+        self.join(keyspace, &pieces)
     }
 
     /// Loads and concatenates these pieces.
@@ -78,22 +97,18 @@ impl Tree {
         entries: &[Entry],
     ) -> CommandResult<Vec<u8>> {
         let mut encoded = Vec::with_capacity(256);
-        for Entry { key, value } in entries {
+        for entry @ Entry { value, .. } in entries {
+            self.encode_key(keyspace, entry, &mut encoded)?;
             if value.len() > scaled(MAX_INLINE_ELEMENT, keyspace.node_bytes) {
-                write_long_entry(
-                    key,
-                    &self.store_pieces(keyspace, value, PIECE_BYTES)?,
-                    &mut encoded,
-                );
+                write_long_value(&self.store_pieces(keyspace, value, PIECE_BYTES)?, &mut encoded);
             } else {
-                write_bytes(&mut encoded, key);
                 write_bytes(&mut encoded, value);
             }
         }
         Ok(encoded)
     }
 
-    fn store_pieces(
+    pub(super) fn store_pieces(
         &mut self,
         keyspace: &mut Keyspace,
         bytes: &Bytes,
@@ -122,7 +137,8 @@ impl Tree {
         pieces[old.clone()].iter().for_each(|piece| self.release(keyspace, piece.number));
         pieces.splice(old, self.store_pieces(keyspace, new, STRING_PIECE_BYTES)?);
         let mut entry = Vec::new();
-        write_long_entry(&[], &pieces, &mut entry);
+        write_bytes(&mut entry, &[]);
+        write_long_value(&pieces, &mut entry);
         self.root = TreeNode::new(0, entry);
         Ok(())
     }

@@ -61,7 +61,7 @@ impl CollectionRoot {
             rest.truncate(rest.len().checked_sub(FieldDeadlines::LEN)?);
         }
         let added = read_number(&mut rest)?;
-        Some(Self { kind, added, deadlines, tree: Tree::read(rest)? })
+        Some(Self { kind, added, deadlines, tree: Tree::read(kind, rest)? })
             .filter(|root| root.elements() > 0)
     }
 
@@ -93,6 +93,12 @@ impl CollectionRoot {
     #[must_use]
     pub fn highest_part(&self) -> u32 {
         self.tree.parts
+    }
+
+    /// Whether a member or a name may be in pieces, which needs cluster version 20.
+    #[must_use]
+    pub fn has_long_keys(&self) -> bool {
+        self.tree.has_long_keys
     }
 
     /// The bound on part numbers that its part 0 records.
@@ -166,7 +172,7 @@ impl CollectionContents {
     pub fn build(self, node_bytes: usize, seed: u64) -> BuiltCollection {
         let (tree, parts) = match (self.kind, &self.entries[..]) {
             (KeyType::LongString, [only]) => Tree::build_string(&only.value, node_bytes, seed),
-            (_, entries) => Tree::build(entries, node_bytes, seed),
+            (kind, entries) => Tree::build(kind, entries, node_bytes, seed),
         };
         let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
         BuiltCollection {

@@ -8,13 +8,14 @@
 //! 2. A part of another time adds elements only in a gap. So it cannot bring back what an intact leaf shows
 //!    to be removed.
 //! 3. A member of a sorted set is kept if either of its two entries is.
-//! 4. A long element is kept with all its pieces, or not at all.
+//! 4. A long element or key is kept with all its pieces, or not at all.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use ramkeep_wire::indexes::prefix_end;
 
 use super::collection::{SPOT_LEN, member_key};
 use super::format::{BY_SCORE, SCORE_END, read_number};
@@ -114,8 +115,8 @@ impl TreeWalk<'_> {
             return self.take_leaf(node);
         }
         for (at, child) in node.children().enumerate() {
-            let from = if at == 0 { from } else { &node.entry(at).key };
-            let next = (at + 1 < node.len()).then(|| node.entry(at + 1).key);
+            let from = if at == 0 { from } else { &self.gap_start(node, at) };
+            let next = (at + 1 < node.len()).then(|| self.gap_end(node, at + 1));
             let until = next.as_ref().or(until);
             match self.parts.node(child) {
                 Some(below) if self.used.insert(child.number) => self.descend(&below, from, until),
@@ -129,12 +130,24 @@ impl TreeWalk<'_> {
         }
     }
 
+    /// The key of an entry, as the start of a gap. If a long key lacks a piece, only its head is known. The gap
+    /// then leaves out all keys with that head, because they may belong to an intact leaf (invariant 2).
+    fn gap_start(&self, node: &TreeNode, at: usize) -> Bytes {
+        let behind_head = || prefix_end(node.key(at)).map(Bytes::from);
+        self.parts.key(node, at).or_else(behind_head).unwrap_or_else(|| node.entry(at).key)
+    }
+
+    /// The same for the end of a gap.
+    fn gap_end(&self, node: &TreeNode, at: usize) -> Bytes {
+        self.parts.key(node, at).unwrap_or_else(|| node.entry(at).key)
+    }
+
     /// An element that lacks a piece leaves a gap that nothing fills.
     fn take_leaf(&mut self, leaf: &TreeNode) {
         for (at, element) in self.parts.elements(leaf).enumerate() {
             if element.is_none() {
                 let child = Child { stamp: 0, number: 0, level: PIECE, count: 1 };
-                let from = leaf.entry(at).key;
+                let from = self.gap_start(leaf, at);
                 self.gaps.push(Gap {
                     child,
                     after: self.certain.len(),

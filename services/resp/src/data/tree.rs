@@ -29,12 +29,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use foldhash::HashMap;
 
-use super::fill::{is_overfull, is_sparse, split};
+use super::fill::{MAX_SINGLE_KEY, is_overfull, is_sparse, split};
 use super::format::{object_key, read_number, write_number};
 use super::merging::merge_sparse_nodes;
 use super::node::{Child, PIECE, TreeNode};
 use super::placement::PartHome;
-use super::{CommandResult, Entry, Exceeded, Keyspace, Stop, each, part_key, part_of};
+use super::{CommandResult, Entry, Exceeded, KeyType, Keyspace, Stop, each, part_key, part_of};
 use crate::limits::MAX_PENDING_CHANGES;
 
 /// Size, in nodes, up to which a list's root stays a leaf. A short queue then needs no lock.
@@ -50,6 +50,8 @@ const MAX_KEPT_NODES: usize = 16;
 const MAX_KEPT_BYTES: usize = 2 * super::NODE_BYTES;
 /// Entries that are encoded at once. Even at their maximum size they fit a node's offsets.
 const BUILD_BATCH: usize = 4_096;
+/// Added to the highest part number in the root of a tree with [long keys](super::long_keys).
+const LONG_KEYS_MARK: u64 = 1 << 32;
 
 const FRESH: &str = "a new tree reads no part";
 
@@ -67,6 +69,9 @@ pub(super) struct Tree {
     pub(super) free: Vec<u32>,
     /// The part with more free numbers, or 0.
     pub(super) more_free: u32,
+    /// Whether a key may be in pieces. It stays set until the tree has no parts, or is rebuilt.
+    pub(super) has_long_keys: bool,
+    pub(super) is_stream: bool,
     pub(super) root: TreeNode,
     pub(super) nodes: HashMap<u32, TreeNode>,
     changed: BTreeSet<u32>,
@@ -98,11 +103,21 @@ pub fn next_free_list(key: &[u8], mut value: Bytes) -> Option<Bytes> {
 }
 
 impl Tree {
+    /// An empty tree for a collection of this type.
+    pub(super) fn new(kind: KeyType) -> Self {
+        Self { is_stream: kind == KeyType::Stream, ..Self::default() }
+    }
+
     /// A tree of these entries with a new id, and the values of its parts from number 1 on.
-    pub(super) fn build(entries: &[Entry], node_bytes: usize, seed: u64) -> (Self, Vec<Vec<u8>>) {
+    pub(super) fn build(
+        kind: KeyType,
+        entries: &[Entry],
+        node_bytes: usize,
+        seed: u64,
+    ) -> (Self, Vec<Vec<u8>>) {
         let mut keyspace = Keyspace::new(0, 0, seed);
         keyspace.node_bytes = node_bytes;
-        let mut tree = Self::default();
+        let mut tree = Self::new(kind);
         let mut nodes = Vec::new();
         // The batches are of equal length, because a short last one would give a sparse leaf.
         let batches = entries.len().div_ceil(BUILD_BATCH);
@@ -136,10 +151,12 @@ impl Tree {
     }
 
     /// Decodes a tree. Returns `None` if it is malformed or empty, as an empty one is never stored.
-    pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
-        let mut tree = Self { id: read_number(&mut bytes)?, ..Self::default() };
+    pub(super) fn read(kind: KeyType, mut bytes: Bytes) -> Option<Self> {
+        let mut tree = Self { id: read_number(&mut bytes)?, ..Self::new(kind) };
         if tree.id != 0 {
-            tree.parts = read_number(&mut bytes)?.try_into().ok()?;
+            let marked = read_number(&mut bytes)?;
+            tree.has_long_keys = marked & LONG_KEYS_MARK != 0;
+            tree.parts = (marked & !LONG_KEYS_MARK).try_into().ok()?;
             (tree.more_free, tree.free) = read_free(&mut bytes)?;
         }
         tree.root = TreeNode::read(bytes).filter(|root| root.level != PIECE)?;
@@ -192,7 +209,8 @@ impl Tree {
     pub(super) fn write_root(&self, out: &mut Vec<u8>) {
         write_number(out, self.id);
         if self.id != 0 {
-            write_number(out, self.parts.into());
+            let mark = if self.has_long_keys { LONG_KEYS_MARK } else { 0 };
+            write_number(out, u64::from(self.parts) | mark);
             self.write_free(out);
         }
         self.root.write(out);
@@ -254,11 +272,10 @@ impl Tree {
         key: &[u8],
     ) -> CommandResult<(u64, Option<Bytes>)> {
         let (leaf, before) = self.leaf_of(keyspace, key)?;
-        let node = self.node(leaf);
-        let at = node.partition_point(|other| other < key);
-        let is_there = at < node.len() && node.key(at) == key;
-        let found = is_there.then(|| self.element(keyspace, leaf, at)).transpose()?;
-        Ok((before + at as u64, found.map(|entry| entry.value)))
+        Ok(match self.search(keyspace, leaf, key)? {
+            Ok(at) => (before + at as u64, Some(self.value(keyspace, leaf, at)?)),
+            Err(at) => (before + at as u64, None),
+        })
     }
 
     /// Loads the leaf to which `key` belongs. Returns it with its first rank.
@@ -267,21 +284,19 @@ impl Tree {
         keyspace: &mut Keyspace,
         key: &[u8],
     ) -> CommandResult<(Option<u32>, u64)> {
-        self.work(keyspace, LOOKUP_STEPS + key.len())?;
+        self.work(keyspace, LOOKUP_STEPS + key.len().min(MAX_SINGLE_KEY))?;
         let mut number = None;
         let mut before = 0;
-        loop {
-            let node = self.node(number);
-            if node.level == 0 {
-                return Ok((number, before));
-            }
+        for _ in 0..self.root.level {
             // A key below all others belongs to the first child.
-            let at = node.partition_point(|other| other <= key).saturating_sub(1);
+            let at = self.search(keyspace, number, key)?.unwrap_or_else(|at| at.saturating_sub(1));
+            let node = self.node(number);
             let child = node.child(at);
             number = Some(child.number);
             before += node.count_before(at);
             self.load(keyspace, child)?;
         }
+        Ok((number, before))
     }
 
     /// Loads the leaves with these ranks. Returns each with its first rank.
@@ -536,7 +551,7 @@ impl Tree {
             return self.store_instead(keyspace, &[old], split(node, keyspace.node_bytes), entries);
         }
         let child = self.store_as(keyspace, node, old.number, self.parts);
-        child.write_entry(self.nodes[&child.number].key(0), entries);
+        child.write_entry(&self.nodes[&child.number], entries);
         Ok(())
     }
 
@@ -554,7 +569,7 @@ impl Tree {
         self.free.extend(reused.iter().map(|child| child.number));
         for node in nodes {
             let child = self.store(keyspace, node)?;
-            child.write_entry(self.nodes[&child.number].key(0), entries);
+            child.write_entry(&self.nodes[&child.number], entries);
         }
         Ok(())
     }

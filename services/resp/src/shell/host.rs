@@ -1,19 +1,20 @@
 //! The core's host in a real front: a `Client`, tokio and Lua.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, ignore_restores, is_on_one_master,
-    limit_ready_results, master_of, run_all, run_wait, stamp, tablets_of,
+    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, cluster_version, ignore_restores,
+    is_on_one_master, limit_ready_results, master_of, run_all, run_wait, stamp, tablets_of,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::clock;
 use ramkeep_wire::coordinator::Tablet;
-use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
 use super::FrontSettings;
 use super::clients::{MAX_NAME, checked_name};
@@ -39,6 +40,8 @@ pub struct StorageOptions {
 pub struct ClientHost {
     pub(super) client: Client,
     storage: StorageOptions,
+    /// Whether the cluster is known to allow long keys. Its version never falls, so the client is not asked again.
+    allows_long_keys: Cell<bool>,
     pub(super) info: InfoState,
     pub(super) report: Arc<Mutex<FrontReport>>,
     pub(super) scripts: Scripts,
@@ -55,6 +58,7 @@ impl ClientHost {
         Self {
             client,
             storage: settings.storage,
+            allows_long_keys: Cell::new(false),
             info: InfoState::new(),
             report: settings.report.clone(),
             scripts: Scripts::new(settings.scripts),
@@ -128,6 +132,12 @@ impl FrontHost for ClientHost {
         !self.storage.string_pieces
     }
 
+    fn stores_long_keys(&self) -> bool {
+        let is_upgraded = || cluster_version(&self.client) >= ProtocolVersion::V20;
+        self.allows_long_keys.update(|is_known| is_known || is_upgraded());
+        self.allows_long_keys.get()
+    }
+
     fn key_hasher(&self) -> KeyHasher {
         self.client.key_hasher()
     }
@@ -169,7 +179,9 @@ impl FrontHost for ClientHost {
     fn check_limits(&self, step: &Step) -> CommandResult<()> {
         step.args().rest.iter().try_for_each(|word| match step.command.in_session() {
             Some(SessionCommand::Scripts) => FixedLimit::Script.check(word.len(), MAX_SCRIPT),
-            Some(SessionCommand::Subscribe(_)) => FixedLimit::Channel.check(word.len(), MAX_CHANNEL),
+            Some(SessionCommand::Subscribe(_)) => {
+                FixedLimit::Channel.check(word.len(), MAX_CHANNEL)
+            }
             Some(SessionCommand::Client | SessionCommand::Hello) if word.len() > MAX_NAME => {
                 checked_name(word).map(drop)
             }

@@ -36,6 +36,8 @@ pub(crate) struct MapObject {
 /// The cluster that all fronts share. In a power failure, each key acts as if on its own master.
 #[derive(Debug, Default)]
 pub(crate) struct MapCluster {
+    /// Whether the cluster version is below 20.
+    pub(crate) is_before_upgrade: Cell<bool>,
     pub(crate) objects: RefCell<BTreeMap<MapKey, MapObject>>,
     /// The on-disk state of the keys whose latest changes are not synced.
     pub(crate) on_disks: RefCell<BTreeMap<MapKey, Option<MapObject>>>,
@@ -251,6 +253,10 @@ impl FrontHost for MapHost {
 
     fn now(&self) -> Micros {
         self.cluster.now.get()
+    }
+
+    fn stores_long_keys(&self) -> bool {
+        !self.cluster.is_before_upgrade.get()
     }
 
     fn wall(&self) -> WallTime {

@@ -1,5 +1,8 @@
 //! A limit that Redis lacks undoes its whole `MULTI`.
 
+use std::time::Duration;
+
+use ramkeep_client::Error;
 use ramkeep_resp::core::{AtomicJob, Step, User};
 use ramkeep_resp::protocol::Reply;
 
@@ -55,4 +58,42 @@ fn a_limit_that_redis_has_too_is_an_ordinary_error() {
     let (replies, _) = run(stage.front.run(&User::Trusted, &[job])).remove(0).unwrap().unwrap();
     assert!(matches!(replies[..], [Reply::Bulk(_), Reply::Error(_), Reply::Error(_)]));
     assert_eq!(stage.ask("LLEN k"), Reply::Integer(2));
+}
+
+#[test]
+fn neither_a_command_nor_a_load_stores_a_long_member_before_the_upgrade() {
+    let stage = Stage::with("SADD #", 3);
+    let job = "j".repeat(70_000);
+    stage.ask(&format!("SADD k {job}"));
+    let lines = run(stage.export());
+    stage.ask("DEL k");
+    stage.ask(&format!("RPUSH waiting {job}"));
+    stage.cluster.is_before_upgrade.set(true);
+
+    let reserve = multi(&format!("LPOP waiting; ZADD reserved 1 {job}"));
+    let refused = run(stage.front.run(&User::Trusted, &[reserve])).remove(0).unwrap_err();
+    assert!(refused.text().contains("65536 bytes until you run `ramkeep upgrade finish`"));
+    assert!(matches!(run(stage.load(&lines)), Err(Error::NeedsUpgrade { .. })));
+    assert_eq!(stage.ask("EXISTS waiting reserved k"), Reply::Integer(1));
+
+    stage.cluster.is_before_upgrade.set(false);
+    assert_eq!(run(stage.load(&lines)), Ok(true));
+    assert_eq!(stage.ask(&format!("SISMEMBER k {job}")), Reply::Integer(1));
+}
+
+#[test]
+fn a_write_frees_only_a_few_expired_fields_with_long_names() {
+    let stage = Stage::with("HSET # v", 1);
+    for field in 0..12 {
+        stage.ask(&format!("HSETEX k EX 10 FIELDS 1 {field}{} v", "f".repeat(1 << 20)));
+    }
+    stage.wait(Duration::from_secs(20));
+    let mut counts = vec![stage.objects().len()];
+    for _ in 0..12 {
+        stage.ask("HSET k short v");
+        counts.push(stage.objects().len());
+    }
+    assert!(counts[1] < counts[0] && counts[1] > counts[0] / 2, "{counts:?}");
+    assert_eq!(stage.ask("HLEN k"), Reply::Integer(2));
+    assert_eq!(stage.ask("OBJECT ENCODING k"), "listpack".into());
 }

@@ -19,10 +19,20 @@ class RecordedJob
   end
 end
 
+# Fails, so that Sidekiq adds it to its sorted set of retries.
+class FailingJob
+  include Sidekiq::Worker
+
+  sidekiq_retry_in { 3600 }
+
+  def perform(_payload) = raise('this job always fails')
+end
+
 return if Sidekiq.server?
 
 worker = spawn({ 'REDIS_URL' => ENV.fetch('OTHER_URL') }, 'sidekiq', '-c', '2', '-r', './jobs.rb', out: :err)
 begin
+  FailingJob.perform_async('x' * 70_000)
   JOBS.each { |number| RecordedJob.perform_async(number) }
   runs = JOBS.map { Sidekiq.redis { |redis| Integer(redis.blpop('runs', timeout: 60).last) } }
 ensure
@@ -30,4 +40,6 @@ ensure
   Process.wait(worker)
 end
 abort "failed: these have run: #{runs}" unless runs.sort == JOBS && Sidekiq.redis { |redis| redis.llen('runs') }.zero?
+retries = Sidekiq.redis { |redis| redis.zrange('retry', 0, -1) }
+abort 'failed: the large job is gone' unless retries.one? && retries.first.size > 70_000
 puts 'passed'

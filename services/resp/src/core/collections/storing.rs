@@ -83,7 +83,9 @@ impl<H: FrontHost> TableCollections<H> {
             return publish(&whole).await;
         }
         let mut built = contents.build(self.host.node_bytes(), self.seed()?);
-        if built.parts.is_empty() {
+        if built.root.has_long_keys() && !self.host.stores_long_keys() {
+            return Err(Error::NeedsUpgrade { feature: "a member or a name of over 64 KiB" });
+        } else if built.parts.is_empty() {
             return publish(&built.root.value()).await;
         }
         let mut staged = StagedTree {
