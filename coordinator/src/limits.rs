@@ -202,9 +202,6 @@ pub const NO_BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The retry delay after a lost query to a backup, or a recovery step that is not possible yet.
 pub const SHORT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How long `--accept-power-loss` waits for a backup that has not come back. That backup may have
-/// the writes that would be given up.
-pub const ABSENT_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the search for a log's end waits for backups that enlisted after the crash. They hold
 /// only inherited replicas. A dead backup is detected within this time; a silent one counts as not
 /// back yet.

@@ -12,7 +12,10 @@ use serde_json::{Map, Value, json};
 use crate::archive::Archive;
 use crate::client::Connection;
 use crate::directories::{date_to_boot, list, objects, shows};
-use crate::second_history::{COORDINATOR, IN_DOUBT, IN_DOUBT_KEYS, start_cluster};
+use crate::power::accept_each_loss;
+use crate::second_history::{
+    COORDINATOR, IN_DOUBT, IN_DOUBT_KEYS, server_flags, start_cluster, start_coordinator,
+};
 use crate::testbed::{SERVERS, TODAY, Testbed};
 use crate::{version_14, version_15};
 
@@ -20,6 +23,8 @@ use crate::{version_14, version_15};
 pub(crate) const SEALED: &str = "sealed.gz";
 /// The directories of the same cluster after a restart and a kill, with an undecided transaction.
 pub(crate) const KILLED: &str = "killed.gz";
+/// Release 0.1.1, the only one whose commits did not wait for the disks.
+pub(crate) const UNSYNCED_COMMITS: &str = "0debb9e4";
 /// The folders `snapshots` and `exports`.
 pub(crate) const SAVED: &str = "saved.gz";
 pub(crate) const EXPECTED: &str = "features.json";
@@ -170,9 +175,9 @@ fn assert_collections_change(redis: &mut Connection, expected: &Value) {
 }
 
 /// Starts this build on directories whose machines have rebooted since.
-fn reboot(archive: &Path, coordinator_flags: &str) -> Testbed {
+fn reboot(archive: &Path) -> Testbed {
     let mut testbed = unpack_rebooted(archive);
-    start_cluster(&mut testbed, coordinator_flags);
+    start_cluster(&mut testbed, "");
     testbed
 }
 
@@ -196,7 +201,7 @@ fn new_cluster_beside(archive: &Path) -> Testbed {
 #[ignore = "long"]
 fn a_cluster_that_was_shut_down_opens_whole_after_a_reboot_and_is_upgraded() {
     for (release, expected) in releases() {
-        let mut testbed = reboot(&release.join(SEALED), "");
+        let mut testbed = reboot(&release.join(SEALED));
         let redis = &mut testbed.front();
         assert_holds(&testbed, redis, &expected);
         assert_eq!(testbed.json("status")["losses"], json!([]));
@@ -213,7 +218,13 @@ fn a_cluster_that_was_shut_down_opens_whole_after_a_reboot_and_is_upgraded() {
 #[ignore = "long"]
 fn what_was_synced_outlives_a_power_failure_and_an_undecided_transaction_commits() {
     for (release, expected) in releases() {
-        let mut testbed = reboot(&release.join(KILLED), "--accept-power-loss");
+        let mut testbed = unpack_rebooted(&release.join(KILLED));
+        start_coordinator(&mut testbed, "--accept-power-loss");
+        SERVERS.iter().for_each(|name| testbed.start(name, &server_flags(name)));
+        if release.ends_with(UNSYNCED_COMMITS) {
+            accept_each_loss(&testbed);
+        }
+        testbed.await_servers(SERVERS.len());
         let redis = &mut testbed.front();
         assert_holds(&testbed, redis, &expected);
         assert_eq!(redis.ask(&format!("SELECT {IN_DOUBT}")), "+OK");

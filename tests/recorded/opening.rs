@@ -7,7 +7,8 @@ use ramkeep_cluster::blocking::eventually;
 use ramkeep_wire::ProtocolVersion;
 use serde_json::json;
 
-use crate::features::{KILLED, SEALED, assert_holds, releases, unpack_rebooted};
+use crate::features::{KILLED, SEALED, UNSYNCED_COMMITS, assert_holds, releases, unpack_rebooted};
+use crate::power::accept_each_loss;
 use crate::second_history::{server_flags, start_cluster, start_coordinator};
 use crate::testbed::{SERVERS, Testbed};
 
@@ -38,10 +39,9 @@ fn kills_during_the_first_start_lose_nothing_and_the_version_rises_no_further_th
     }
 }
 
-/// Only the commits of 0.1.1 did not wait for the disks.
 #[test]
 #[ignore = "long"]
-fn the_warning_of_torn_transactions_follows_the_version_that_was_opened() {
+fn logs_whose_commits_did_not_wait_for_the_disks_are_accepted_only_by_name() {
     for (release, _) in releases().into_iter().take(2) {
         let mut testbed = unpack_rebooted(&release.join(KILLED));
         start_coordinator(&mut testbed, "");
@@ -54,8 +54,15 @@ fn the_warning_of_torn_transactions_follows_the_version_that_was_opened() {
         eventually("a loss is listed", is_listed).unwrap();
         let done = testbed.run(&["recovery", "accept-power-loss"], &[]);
         let messages = String::from_utf8(done.stderr).unwrap();
-        assert!(done.status.success(), "{messages}");
-        let warns = messages.contains("torn_transactions") && messages.contains("version 13");
-        assert_eq!(warns, release.ends_with("0debb9e4"), "{release:?}: {messages}");
+        let may_tear = release.ends_with(UNSYNCED_COMMITS);
+        assert_eq!(done.status.success(), !may_tear, "{release:?}: {messages}");
+        assert!(!messages.contains("torn_transactions"), "{release:?}: {messages}");
+        if may_tear {
+            assert!(
+                messages.contains("version 13") && messages.contains("accept-loss"),
+                "{messages}"
+            );
+            assert!(accept_each_loss(&testbed).contains("version 13"));
+        }
     }
 }

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use ramkeep_cluster::Binary;
+use ramkeep_cluster::blocking::eventually;
 use ramkeep_wire::BootId;
 use serde_json::{Value, json};
 
-use crate::directories::date_to_boot;
+use crate::directories::{date_to_boot, list};
 use crate::testbed::{SERVERS, TODAY, Testbed};
 
 const SETTINGS: &str = "--lease 1s --suspect-after 10s --backup-wait 30s";
@@ -32,6 +33,26 @@ fn after_power_failure() -> Testbed {
     testbed.start("coordinator-1", SETTINGS);
     SERVERS[..3].iter().for_each(|name| testbed.start(name, MEMORY));
     testbed
+}
+
+/// Runs the `accept-loss` command of each stuck recovery, until all have ended. Returns the warnings.
+pub(crate) fn accept_each_loss(testbed: &Testbed) -> String {
+    let mut warnings = String::new();
+    let mut has_accepted = false;
+    let all_have_ended = || {
+        let recoveries = testbed.json("recovery list")["recoveries"].clone();
+        let losses = list(&recoveries).iter().map(|recovery| &recovery["missing"]);
+        // Servers that are still enlisting may have more.
+        let losses = losses.filter(|loss| loss["dead"] == json!([]));
+        for command in losses.filter_map(|loss| loss["accept"].as_str()) {
+            let done = testbed.run(&Vec::from_iter(command.split(' ').skip(1)), &[]);
+            warnings += &String::from_utf8(done.stderr).unwrap();
+            has_accepted |= done.status.success();
+        }
+        (has_accepted && list(&recoveries).is_empty()).then_some(())
+    };
+    eventually("all recoveries have ended", all_have_ended).unwrap();
+    warnings
 }
 
 /// The absent servers in the result of a command that has accepted losses.
@@ -58,9 +79,26 @@ fn accepting_waits_for_an_absent_server_and_then_warns_of_nothing() {
 }
 
 #[test]
-fn accepting_without_a_server_names_it_as_the_cause_of_torn_transactions() {
+#[ignore = "long"]
+fn a_loss_that_may_tear_a_transaction_is_refused_until_the_absent_server_is_named() {
     let testbed = after_power_failure();
-    let done = testbed.run(&[ACCEPT, ["--wait-for-absent", "0s"]].concat(), &[]);
+    let flags = ["--wait-for-absent", "0s", "--deadline", "60s", "--dead", "2,5"];
+    let refused = testbed.run(&[&ACCEPT[..], &flags].concat(), &[]);
+    let messages = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success(), "{messages}");
+    assert!(messages.contains("ramkeep recovery accept-power-loss --dead 4"), "{messages}");
+    let accepted = testbed.json("recovery list")["losses"].clone();
+    assert!(list(&accepted).iter().all(|loss| loss["dead"] == json!([])), "{accepted}");
+    assert_accepts_without_server_4(&testbed);
+}
+
+#[test]
+fn accepting_without_a_named_server_warns_of_torn_transactions() {
+    assert_accepts_without_server_4(&after_power_failure());
+}
+
+fn assert_accepts_without_server_4(testbed: &Testbed) {
+    let done = testbed.run(&[ACCEPT, ["--dead", "4"]].concat(), &[]);
     assert_eq!(absent(&done), json!([4]));
     let messages = String::from_utf8(done.stderr).unwrap();
     let warning = messages.lines().find(|message| message.contains("torn_transactions"));

@@ -36,8 +36,8 @@ pub(crate) enum RecoveryArgs {
     /// Start all servers first, because one that comes later may hold more. For each server this
     /// prints from when on its writes may be lost. It gives up nothing else, and ends when no
     /// recovery waits for it. Then it names the recoveries that are stuck for other reasons.
-    /// Transactions stay whole if all servers are back. Otherwise it names the absent servers, waits
-    /// for them, and warns if it goes on without them.
+    /// Transactions stay whole if all servers are back. Otherwise it waits for the absent servers,
+    /// and then fails, unless --dead names them.
     AcceptPowerLoss(power::AcceptPowerLossArgs),
 }
 

@@ -2,13 +2,15 @@
 //!
 //! # Invariants
 //! 1. Only losses that the leader lists as a power failure's are accepted, each exactly as listed.
-//! 2. A loss with an absent backup is accepted only after that backup was named and waited for.
+//! 2. A loss with an absent backup is accepted only if `--dead` names that backup, because the loss may tear a
+//!    transaction (rule `name-absent-backups`).
+//! 3. Logs whose commits did not wait for the disks can tear one too. They are left to `accept-loss`.
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use ramkeep_command_runtime::coordinators::refusal;
+use ramkeep_command_runtime::coordinators::{PowerLosses, refusal};
 use ramkeep_command_runtime::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, units,
 };
@@ -30,14 +32,23 @@ const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptPowerLossArgs {
-    /// How long to wait for absent servers before giving up what only they may have
+    /// Absent servers to go on without. A transaction may then lose only some of its changes
+    #[arg(long, value_name = "SERVERS", value_delimiter = ',')]
+    dead: Vec<u64>,
+    /// How long to wait for absent servers that --dead does not name
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::duration)]
     wait_for_absent: Duration,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// The wait for absent backups (invariant 2).
+impl AcceptPowerLossArgs {
+    fn names_all_absent(&self, loss: &PowerLoss) -> bool {
+        loss.accept.loss.dead.iter().all(|server| self.dead.contains(&server.0))
+    }
+}
+
+/// The wait for absent backups that the operator has not named.
 struct AbsenceWait {
     timeout: Duration,
     began: Option<Instant>,
@@ -45,19 +56,18 @@ struct AbsenceWait {
 
 impl AbsenceWait {
     /// Begins the wait when the first absent backup is listed, and then returns the text to print.
-    fn begin(&mut self, listed: &[PowerLoss], status: &ClusterStatus) -> Option<String> {
-        let absent = absent_backups_text(listed, status).filter(|_| self.began.is_none())?;
+    fn begin(&mut self, refused: &[PowerLoss], status: &ClusterStatus) -> Option<String> {
+        let absent = absent_backups_text(refused, status).filter(|_| self.began.is_none())?;
         self.began = Some(Instant::now());
         let timeout = ramkeep_time_text::format_duration(self.timeout);
         Some(format!(
-            "{absent}; start all servers or interrupt this command, or else the loss is accepted \
-             in {timeout} (--wait-for-absent)"
+            "{absent}; start all servers, for which this waits {timeout} (--wait-for-absent)"
         ))
     }
 
-    fn delays(&self, loss: &PowerLoss) -> bool {
-        !loss.accept.loss.dead.is_empty()
-            && self.began.is_none_or(|began| began.elapsed() < self.timeout)
+    fn goes_on(&self, refused: &[PowerLoss]) -> bool {
+        !absent_backups(refused).is_empty()
+            && self.began.is_some_and(|began| began.elapsed() < self.timeout)
     }
 }
 
@@ -78,20 +88,22 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
     let mut wait = AbsenceWait { timeout: args.wait_for_absent, began: None };
     let mut last_progress = Instant::now();
     let mut before = Vec::new();
-    let mut opened = None;
-    let (status, is_settled) = loop {
+    let (status, refused, is_settled) = loop {
         let status = coordinators.status().await?;
         let found = coordinators.power_losses(&status).await?;
-        opened = opened.or(found.opened);
-        let listed = found.losses;
-        if let Some(text) = wait.begin(&listed, &status) {
+        let is_allowed = |loss: &PowerLoss| found.opened.is_none() && args.names_all_absent(loss);
+        let (allowed, losses): (Vec<_>, _) = found.losses.into_iter().partition(is_allowed);
+        let refused = PowerLosses { losses, opened: found.opened };
+        if let Some(text) = wait.begin(&refused.losses, &status) {
             bar.suspend(|| output.progress("absent_servers", &text));
         }
-        for loss in &listed {
-            // The wait for absent servers does not count against --deadline.
-            if wait.delays(loss) {
-                last_progress = Instant::now();
-            } else if !accepted.contains(loss) && accept(&coordinators, loss).await? {
+        // The wait for absent servers does not count against --deadline.
+        let is_waiting = wait.goes_on(&refused.losses);
+        if is_waiting {
+            last_progress = Instant::now();
+        }
+        for loss in &allowed {
+            if !accepted.contains(loss) && accept(&coordinators, loss).await? {
                 print_loss(loss)?;
                 accepted.push(loss.clone());
                 last_progress = Instant::now();
@@ -102,22 +114,28 @@ pub(super) async fn accept_all(args: &AcceptPowerLossArgs, output: Printer) -> R
             last_progress = Instant::now();
             before = now;
         }
-        let is_quiet = listed.is_empty() && !is_searching(&status);
+        let is_quiet = allowed.is_empty() && !is_waiting && !is_searching(&status);
         let has_stuck = status.recoveries.iter().any(|recovery| recovery.stuck);
         if is_quiet && (!has_stuck || last_progress.elapsed() >= SETTLED_AFTER) {
-            break (status, true);
+            break (status, refused, true);
         }
         if last_progress.elapsed() >= connect.deadline {
-            break (status, is_quiet);
+            break (status, refused, is_quiet);
         }
         bar.set_message(status.recoveries.len().to_string());
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     bar.finish_and_clear();
-    if let Some(cause) = tearing::cause(&accepted, &status, opened) {
+    if let Some(cause) = absent_backups_text(&accepted, &status) {
         tearing::warn(&cause, output);
     }
     report(&accepted, &status, output)?;
+    tearing::refuse(&refused, &status)?;
+    check_nothing_waits(&status, is_settled)
+}
+
+/// Fails if a recovery is stuck, or if the deadline has passed before the leader has found every end.
+fn check_nothing_waits(status: &ClusterStatus, is_settled: bool) -> Result<(), Failure> {
     match is_settled {
         true if status.recoveries.iter().any(|report| report.stuck) => {
             Err(FailureKind::Unavailable

@@ -1,12 +1,15 @@
-//! Warns if accepting a loss can *tear* a transaction: keep some of its changes, and lose others.
+//! Tells the operator if accepting a loss can *tear* a transaction: keep some of its changes, and lose others.
 //!
 //! # Invariants
 //! 1. A commit waits until its locks are synced, but not for a slow, failed or missing disk. Only the
 //!    crashed master knew of such a disk. So any absent backup may have the only synced copy, and a
 //!    power loss is known to tear nothing only if none is absent (rule `sync-each-commit-step`).
 
-use ramkeep_command_runtime::Printer;
-use ramkeep_monitor::recoveries::absent_backups_text;
+use ramkeep_command_runtime::coordinators::PowerLosses;
+use ramkeep_command_runtime::{Failure, FailureKind, Printer};
+use ramkeep_monitor::recoveries::{
+    ACCEPT_POWER_LOSS, absent_backups, absent_backups_text, accept_command,
+};
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{ClusterStatus, PowerLoss};
 
@@ -23,6 +26,24 @@ pub(super) fn cause(
         )
     });
     absent_backups_text(losses, status).or(unsynced)
+}
+
+/// Fails if some losses were left for the operator to accept by name, and gives the commands that do so.
+pub(super) fn refuse(left: &PowerLosses, status: &ClusterStatus) -> Result<(), Failure> {
+    let Some(cause) = cause(&left.losses, status, left.opened) else {
+        return Ok(());
+    };
+    let commands = if left.opened.is_some() {
+        let command = |loss: &PowerLoss| accept_command(loss.accept.master, &loss.accept.loss);
+        Vec::from_iter(left.losses.iter().map(command)).join("; ")
+    } else {
+        let absent = Vec::from_iter(absent_backups(&left.losses).iter().map(ToString::to_string));
+        format!("{ACCEPT_POWER_LOSS} --dead {}", absent.join(","))
+    };
+    Err(FailureKind::Unavailable.with_message(format_args!(
+        "some tablets stay down, because a transaction may lose only some of its changes: {cause}. Start every \
+         server that can return, and run this again. To accept torn transactions instead, run: {commands}"
+    )))
 }
 
 pub(super) fn warn(cause: &str, output: Printer) {

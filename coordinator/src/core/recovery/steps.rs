@@ -22,12 +22,11 @@ use super::end::{CrashedLog, FoundEnd, UnknownEnd};
 use super::progress::{RecoveryProgress, SearchPhase};
 use super::queries::RecoveryRound;
 use super::search::{EndSearch, SearchOutcome};
-use super::text::{describe_end, named};
+use super::text::describe_end;
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::limits::{
-    ABSENT_BACKUP_TIMEOUT, BACKUP_CHECK_INTERVAL, NO_BACKUPS_TIMEOUT, RECOVERY_BACKOFF,
-    SHORT_RETRY_DELAY,
+    BACKUP_CHECK_INTERVAL, NO_BACKUPS_TIMEOUT, RECOVERY_BACKOFF, SHORT_RETRY_DELAY,
 };
 use crate::state::State;
 
@@ -192,18 +191,16 @@ impl RecoveryProgress {
     /// The command that accepts what a power failure cut off, if the leader is to do that itself.
     fn accept_power_loss(&self, master: ServerId, view: &RecoveryView<'_>) -> Option<Command> {
         let cut = self.power_cut.filter(|_| view.accepts_power_losses)?;
-        // Machines boot at different speeds, and an absent backup may have synced more.
-        if cut.awaits_backups && view.now < self.since + ABSENT_BACKUP_TIMEOUT {
+        // Only an operator may accept a torn transaction (rule `name-absent-backups`).
+        let may_tear = !self.keeps_transactions_whole(view.state, master);
+        planted::hook!(ACCEPT_WITHOUT_ABSENT => let may_tear = false);
+        if may_tear {
             return None;
         }
         let loss = self.missing.clone()?;
         let kept_until_us = cut.kept_until.map(|time| time.0);
         tracing::warn!(target: "audit", %master, ?kept_until_us,
             "--accept-power-loss gives up the latest writes of a log");
-        if !loss.dead.is_empty() {
-            tracing::warn!(target: "audit", %master, absent = named("server", &loss.dead),
-                "a transaction may be torn: an absent server may have the only synced copy of a part");
-        }
         Some(self.acceptance(view.state, AcceptedLoss { master, loss }))
     }
 

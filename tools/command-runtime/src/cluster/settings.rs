@@ -51,8 +51,8 @@ pub struct ClusterSettingArgs {
     /// 256MiB or million objects, as far as the machines have cores]
     #[arg(long, value_name = "SIZE")]
     pub partition_size: Option<Size>,
-    /// After a power failure, give up the latest writes without an operator; use the same value
-    /// everywhere
+    /// After a power failure, give up the latest writes without an operator, once all servers are back;
+    /// use the same value everywhere
     #[arg(long)]
     pub accept_power_loss: bool,
     /// Copies of each write in addition to the master's. This flag and the durations below take

@@ -48,6 +48,8 @@ use super::{
 
 const CUT_SHORT: &str = "a power failure may have lost the latest writes; all earlier ones are \
     there. `ramkeep recovery accept-power-loss` goes on without them";
+const MAY_TEAR: &str =
+    "going on without an absent backup may tear a transaction, so it must be named in --dead";
 
 impl EndFinder {
     /// The next step towards the longest complete prefix, for a log that is not whole. `None`: a
@@ -108,7 +110,7 @@ impl EndFinder {
             if is_whole {
                 let why = match away {
                     0 => CUT_SHORT.to_owned(),
-                    _ => format!("{CUT_SHORT}; {}", describe_holders(gone)),
+                    _ => format!("{CUT_SHORT}; {}; {MAY_TEAR}", describe_holders(gone)),
                 };
                 let power_cut = Some(PowerCut {
                     kept_until: kept_until(dead, &replicas),
