@@ -168,6 +168,8 @@ planted::mutants! {
     FORECAST_IGNORES_DOMAINS = "forecast-ignores-domains",
     /// Recovery: later partitions take another end than the ones that are served.
     TWO_ENDS_OF_A_LOG = "two-ends-of-a-log",
+    /// Recovery: any shorter end replaces a decided end that is lost, without an operator.
+    SHORTER_END_UNASKED = "shorter-end-unasked",
     /// Leader: `--accept-power-loss` goes on without an absent backup.
     ACCEPT_WITHOUT_ABSENT = "accept-without-absent",
     /// Recovery: the first of several partitions is served before all backups have the end.

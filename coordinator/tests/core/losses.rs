@@ -159,7 +159,7 @@ fn an_end_that_is_lost_after_it_was_decided_can_be_given_up_with_the_rest() {
 }
 
 #[test]
-fn when_the_only_backup_with_the_end_dies_the_next_longest_replica_is_the_end() {
+fn when_all_backups_lose_the_decided_end_an_operator_accepts_the_next_longest_replica() {
     for new_leader in [false, true] {
         let (mut world, [m, _, c, ..], _) = cast();
         world.store_more(m, c);
@@ -179,7 +179,11 @@ fn when_the_only_backup_with_the_end_dies_the_next_longest_replica_is_the_end() 
         if new_leader {
             world.restart();
         }
+        let loss = missing(&mut world, m);
+        assert!(loss.tail.is_some_and(|tail| tail.offset() < before[0].0), "{loss:?}");
+        assert!(ordered(&world).iter().all(|order| order.0 == before[0].0));
         world.loses_ends = true;
+        assert_eq!(accept(&mut world, m, loss), Answer::Noted);
         world.until("planned again", |world| {
             ordered(world).iter().any(|order| order.0 < before[0].0)
         });

@@ -107,6 +107,9 @@ impl<'a> RecoveryView<'a> {
         gone.may_hold_short_head = self.state.short_heads(master).any(|head| {
             gone.crashed_in.iter().filter(|crashed| **crashed > head.since).count() >= head.backups
         });
+        let crash = servers.by_id(master).and_then(|dead| dead.crashed_in);
+        gone.has_failed_since_crash =
+            servers.iter().any(|(_, server)| server.roles.backup && server.crashed_in > crash);
         gone.has_rebooted = servers.iter().any(|(_, server)| {
             let former = server.replaces.and_then(|former| servers.by_id(former));
             former.is_some_and(|former| former.boot != server.boot && former.crashed_in > joined)

@@ -36,6 +36,7 @@
 //! ```text
 //!  mod.rs        chooses the last head, and checks that all segments of its digest exist
 //!  prefix.rs     finds a shorter, complete log after a power failure
+//!  shorter.rs    decides whether a shorter end may replace a decided one
 //!  suspects.rs   tracks the segments that a recovery master could not verify
 //!  explain.rs    tells the operator why no end was found
 //! ```
@@ -49,9 +50,9 @@
 //!    certificate that the digest gives. If a recovery master failed to verify a segment, the leader must
 //!    verify a copy itself (rule `leader-verifies-damage`).
 //! 4. The end is the longest replica of the last head, open or closed. So a backup that offers an outdated
-//!    replica causes no loss while a correct replica exists. Every correct replica has all acknowledged
-//!    writes. So if the longest replica disappears, a shorter one may become the end, but only until the
-//!    first partition is recovered.
+//!    replica causes no loss while a correct replica exists. If a decided end disappears, a shorter one
+//!    replaces it without an operator only if that is known to lose no acknowledged write (`shorter.rs`), and
+//!    only until the first partition is recovered.
 //! 5. The only exception to these rules is a loss that an operator has accepted. The accepted loss must cover
 //!    all that is missing. If no head counts, it must also assert that every backup that may have one is dead
 //!    (rule `accept-loss-by-name`).
@@ -62,6 +63,7 @@
 
 mod explain;
 mod prefix;
+mod shorter;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -200,6 +202,8 @@ pub(super) struct CrashedBackups {
     pub(super) crashed_in: Vec<ListVersion>,
     /// A backup that may hold the log has come back with its frames after a reboot.
     pub(super) has_rebooted: bool,
+    /// A backup has crashed after the master, or is skipped because it does not answer.
+    pub(super) has_failed_since_crash: bool,
     /// Whether a head was written with fewer than k backups, all of which may be absent. No live backup would
     /// then know of that head.
     pub(super) may_hold_short_head: bool,
@@ -343,7 +347,7 @@ impl EndFinder {
         }
     }
 
-    /// Chooses an end, without regard to an earlier decision.
+    /// Chooses an end. None is decided yet, or no backup has the decided one.
     fn choose(
         &self,
         dead: &CrashedLog,
@@ -408,8 +412,8 @@ impl EndFinder {
         match self.facts_of(longest) {
             None => FinderStep::Read(*longest),
             Some(facts) => {
-                let last = Some((&longest.replica, facts));
-                self.complete(dead, last, inventory, gone, None)
+                let doubt = self.doubt_shorter_end(dead, &longest.replica, inventory, gone);
+                self.complete(dead, Some((&longest.replica, facts)), inventory, gone, doubt)
             }
         }
     }

@@ -172,6 +172,7 @@ impl EndSearch {
         if backups.is_empty() {
             return SearchOutcome::Stuck(UnknownEnd::from("no backup is running"));
         }
+        gone.has_failed_since_crash |= self.skipped().is_some();
         if self.reading.is_none() {
             match finder.step(dead, &self.inventory(), gone) {
                 FinderStep::Found(found) => return SearchOutcome::Found(found),

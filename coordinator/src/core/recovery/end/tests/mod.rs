@@ -200,7 +200,7 @@ fn an_old_shorter_valid_copy_takes_nothing_away() {
 }
 
 #[test]
-fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_is_proved() {
+fn a_decided_end_stays_while_somebody_holds_it_and_a_shorter_one_is_a_loss() {
     let (s0, s1, _) = log();
     let long = open_at(&s1, A, 1, 0);
     let short = open_at(&s1, B, 1, 2);
@@ -211,7 +211,9 @@ fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_
     let first = end_of(found);
     assert_eq!(first.length, long.held.replica.length);
     assert_eq!(end_of(search(&decided(first), &all).0), first);
-    let second = end_of(search(&decided(first), &all[1..]).0);
+    let why = search(&decided(first), &all[1..]).0.unwrap_err();
+    assert!(why.contains("only a shorter log is left"), "{why}");
+    let second = end_of(search(&dead(), &all[1..]).0);
     assert_eq!(second.length, short.held.replica.length);
     // The absent backup returns with a longer replica. The decided end stays.
     assert_eq!(end_of(search(&decided(second), &all).0), second);
