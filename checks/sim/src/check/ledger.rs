@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::coordinator::{Loss, Tablet, TabletState};
+use ramkeep_wire::coordinator::{AcceptedLoss, Loss, Tablet, TabletState};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::replicate::Replicate;
@@ -72,6 +72,8 @@ pub struct Ledger {
     slot: u64,
     tablets: Vec<Tablet>,
     ends: BTreeMap<ServerId, LogPosition>,
+    /// The longest end that was ever planned for each log.
+    longest_ends: BTreeMap<ServerId, LogPosition>,
 }
 
 impl Ledger {
@@ -161,7 +163,15 @@ impl Ledger {
         for (master, record) in state.recoveries().iter() {
             let end = LogPosition::new(record.end.segment, record.end.length);
             self.ends.insert(master, end);
+            let longest = self.longest_ends.entry(master).or_default();
+            *longest = end.max(*longest);
         }
+    }
+
+    /// Whether a loss ends a log before an end that was planned.
+    pub(crate) fn shortens_decided_end(&self, accepted: &AcceptedLoss) -> bool {
+        let decided = self.longest_ends.get(&accepted.master);
+        accepted.loss.tail.zip(decided).is_some_and(|(left, decided)| left < *decided)
     }
 
     /// The changes of each key, by master and then in the order of its log.

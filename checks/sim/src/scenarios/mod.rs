@@ -16,6 +16,7 @@ mod last_copies;
 mod leases;
 mod lies;
 mod links;
+mod losses;
 mod machines;
 mod moves;
 mod paths;
@@ -169,6 +170,9 @@ macro_rules! with_scenarios {
             power::safety_a_head_without_a_spare_is_synced_after_a_while,
             power::safety_a_server_that_never_learned_its_id_is_not_awaited,
             power::safety_a_server_that_enlists_too_late_is_not_awaited,
+            losses::safety_no_power_loss_is_accepted_unasked_while_a_backup_is_absent,
+            losses::safety_a_shorter_end_is_a_loss_to_accept,
+            losses::safety_a_backup_that_ran_throughout_proves_a_shorter_end,
             power::safety_a_lost_version_is_not_given_out_again,
             power::safety_versions_jump_only_when_the_jump_is_synced,
             snapshots::safety_all_masters_are_cut_at_one_instant,

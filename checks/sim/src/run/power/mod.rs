@@ -107,7 +107,7 @@ impl PowerPlan {
             } else {
                 0
             },
-            // The leader would wait a minute for scrapped machines.
+            // The leader would wait for scrapped machines.
             is_unattended: rng.percent(40) && scrapped == 0,
             is_hasty: rng.percent(30),
             has_moves: false,

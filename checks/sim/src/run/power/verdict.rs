@@ -74,6 +74,10 @@ impl PowerPlan {
         let world = &run.world;
         let lacks_backups = !loss.accept.loss.dead.is_empty();
         if self.kind != PowerKind::Sudden {
+            // A decided end can have bytes that were neither acknowledged nor synced.
+            if !lacks_backups && run.shortens_decided_end(&loss.accept) {
+                return true;
+            }
             if !lacks_backups {
                 run.find(&format!("nothing was lost, but the leader asks for {loss:?}"));
             }
@@ -111,7 +115,10 @@ impl Run {
             }
             let state = run.world.group.state();
             for accepted in state.iter().flat_map(|state| state.losses().iter()) {
-                if plan.kind != PowerKind::Sudden || !accepted.loss.segments.is_empty() {
+                let has_lost_nothing = ledger.shortens_decided_end(&accepted)
+                    && !verdict.tails.contains_key(&accepted.master);
+                let may_lose_tail = plan.kind == PowerKind::Sudden || has_lost_nothing;
+                if !may_lose_tail || !accepted.loss.segments.is_empty() {
                     found.push(format!("{accepted:?} was accepted"));
                 }
             }
