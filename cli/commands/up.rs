@@ -8,12 +8,15 @@ use ramkeep_command_runtime::cluster::ports::dashboard_ports;
 use ramkeep_command_runtime::{Failure, Global, Printer, StopSignals, UpArgs, runtime};
 use rustix::process::Signal;
 use serde_json::json;
+use tokio::net::TcpStream;
 
 use super::resp::REDIS_PORT;
 use crate::process;
 
 /// How long the other coordinators may take to end when `ramkeep shutdown` has stopped one.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often `up` checks for coordinators once all its children have ended.
+const LISTENER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The text of [`ClusterEvent::Shutdown`].
 pub(super) const SHUT_DOWN: &str = "an operator has shut the cluster down";
 
@@ -64,6 +67,7 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
 async fn until_shutdown(cluster: &mut Cluster, output: Printer) -> Result<(), Failure> {
     loop {
         let Some(event) = cluster.next_event().await else {
+            until_no_coordinator_listens(&cluster.addresses).await;
             return Err(Failure::new("every process of the cluster has ended; stopping"));
         };
         print_event(output, &event);
@@ -85,6 +89,16 @@ async fn until_shutdown(cluster: &mut Cluster, output: Printer) -> Result<(), Fa
     Ok(())
 }
 
+/// Waits for the coordinators that an operator has restarted. They are no children of `up`, but their cluster
+/// still needs the directories that `up` removes at its end.
+async fn until_no_coordinator_listens(addresses: &[String]) {
+    for address in addresses {
+        while TcpStream::connect(address).await.is_ok() {
+            tokio::time::sleep(LISTENER_POLL_INTERVAL).await;
+        }
+    }
+}
+
 fn print_event(output: Printer, event: &ClusterEvent) {
     let text = match event {
         ClusterEvent::Process(announcement) => announcement.text(),
@@ -97,9 +111,10 @@ fn print_event(output: Printer, event: &ClusterEvent) {
             )
         }
         ClusterEvent::Shutdown => SHUT_DOWN.to_owned(),
-        ClusterEvent::Exited { role, id, pid, status } => {
-            format!("{} {id} (pid {pid}) ended: {status}", role.name())
-        }
+        ClusterEvent::Exited { role, id, pid, status, restart } => format!(
+            "{} {id} (pid {pid}) ended: {status}; to start it again, run this in another terminal:\n  {restart}",
+            role.name()
+        ),
     };
     // The cluster keeps running when standard output is closed.
     let _ = output.line(text, &json!(event));

@@ -29,6 +29,9 @@ pub enum ClusterEvent {
         pid: u32,
         /// `exit code N` or `signal N`.
         status: String,
+        /// The line for a shell that starts the process again, with its directory.
+        #[serde(default)]
+        restart: String,
     },
 }
 

@@ -11,11 +11,12 @@
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_monitor::shell_words;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -31,6 +32,9 @@ use crate::namespace::Namespace;
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a new process to announce itself.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The switches that a process does not get when an operator restarts it. The first two are for a parent that
+/// reads the output. With the last, a coordinator that has lost its directory would make a second cluster.
+const NOT_FOR_OPERATORS: [&str; 3] = ["--json", "--text-errors", "--new-cluster"];
 
 /// One process to start.
 #[derive(Clone, Debug)]
@@ -68,6 +72,21 @@ impl Planned {
             .arg(std::process::id().to_string())
             .env(PARENT_REPORTS, "1");
         Ok(command)
+    }
+
+    /// The line with which an operator starts the process again, in any working directory.
+    fn restart_line(&self) -> String {
+        let program = self.program.clone().or_else(|| std::env::current_exe().ok());
+        let mut words = vec![program.unwrap_or_else(|| "ramkeep".into()).into_os_string()];
+        for argument in &self.arguments {
+            // The plan's other paths are absolute.
+            if words.last().is_some_and(|flag| flag == "--key-file") {
+                words.push(path::absolute(argument).map_or_else(|_| argument.clone(), Into::into));
+            } else if NOT_FOR_OPERATORS.iter().all(|switch| argument != switch) {
+                words.push(argument.clone());
+            }
+        }
+        shell_words::join(words.iter().map(|word| word.to_string_lossy()))
     }
 
     /// Adds a flag with a value.
@@ -196,6 +215,7 @@ impl ChildProcess {
             id: self.announcement.id,
             pid: self.announcement.pid,
             status: status.map_or_else(|error| format!("unknown ({error})"), describe),
+            restart: self.planned.restart_line(),
         }
     }
 

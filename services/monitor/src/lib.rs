@@ -24,6 +24,7 @@ pub mod prometheus;
 pub mod promise;
 pub mod recoveries;
 pub mod repair;
+pub mod shell_words;
 pub mod standbys;
 pub mod traffic;
 pub mod verdict;

@@ -46,6 +46,7 @@ fn the_end_of_a_child_is_told_and_the_others_go_on() {
     assert_eq!(event["id"], victim.id);
     assert_eq!(event["pid"], victim.pid);
     assert_eq!(event["status"], "signal 9");
+    assert!(event["restart"].as_str().unwrap().contains(" --no-master"), "{event}");
     cluster.json(&["put", "t", "k", "v"]);
 }
 
