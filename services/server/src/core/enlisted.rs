@@ -16,7 +16,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
-use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId, WallTime};
+use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId, WallTime};
 
 use super::cluster_time::ClusterTime;
 use super::fetching::Fetches;
@@ -67,6 +67,8 @@ pub(super) struct Enlisted<S, C> {
     connected: Option<u64>,
     /// This server's configured failure domain, and when it may next be registered.
     domain: Option<(String, Micros)>,
+    /// The backup's directory until the coordinators have stored it, and when it may next be sent.
+    pub(super) directory: Option<(String, Micros)>,
     last_pass: Micros,
     pub(super) links: OutboundTable<ServerId>,
     pub(super) probes: Probes,
@@ -123,6 +125,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             idle_until: None,
             connected: None,
             domain: config.domain.clone().map(|name| (name, now)),
+            directory: None,
             last_pass: now,
             links: OutboundTable::new(OutboundPurpose::Links as u8, links),
             probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
@@ -214,6 +217,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             self.idle_until = (is_quiescent && !renews).then_some(now + pause);
         }
         self.register_domain(now, outbox);
+        self.register_directory(now, outbox);
         self.report(now, outbox, resident);
         let Some(plane) = self.plane.clone() else {
             return;
@@ -357,6 +361,19 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
     }
 
+    /// Tells the coordinators where the frames are, so that `status` can say so when this server is dead.
+    fn register_directory(&mut self, now: Micros, outbox: &mut Outbox) {
+        if let Some((path, due)) = &mut self.directory
+            && *due <= now
+            && outbox.leader.conversation().peers().cluster_version() >= ProtocolVersion::V20
+        {
+            *due = now + REQUEST_TIMEOUT;
+            let request = Request::SetDirectory { server: self.me, path: path.clone() };
+            // If the queue is full, a later tick retries.
+            let _ = outbox.leader.ask(now, RequestPurpose::Directory, request, Some(*due));
+        }
+    }
+
     fn report(&mut self, now: Micros, outbox: &mut Outbox, resident: u64) {
         if self.is_reporting || now < self.next_report {
             return;
@@ -453,6 +470,12 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             | RequestPurpose::Enlistment
             | RequestPurpose::Domain
             | RequestPurpose::Standbys => return,
+            RequestPurpose::Directory => {
+                if response.is_some_and(|response| response.answer == Answer::Noted) {
+                    self.directory = None;
+                }
+                return;
+            }
             RequestPurpose::Leaving => return outbox.outputs.push_back(ServerOutput::Left),
             RequestPurpose::Map => {
                 let page = response.and_then(|response| match &response.answer {

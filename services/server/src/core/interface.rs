@@ -195,6 +195,7 @@ pub(super) enum RequestPurpose {
     Master,
     Suspicion,
     Domain,
+    Directory,
     Map,
     Standbys,
     Leaving,

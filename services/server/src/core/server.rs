@@ -50,6 +50,8 @@ pub struct ServerCore<S, C> {
     pub(super) outbox: Outbox,
     mirror: Mirror,
     assumed: AssumedSettings,
+    /// The path of the backup's directory.
+    directory: Option<String>,
     /// The resident memory of this process, in bytes.
     resident: u64,
     pub(super) busy_percent: u8,
@@ -80,6 +82,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             phase: ServerPhase::NotStarted,
             mirror: Mirror::default(),
             assumed: AssumedSettings::default(),
+            directory: None,
             resident: 0,
             busy_percent: 0,
             known: ListVersion(0),
@@ -101,6 +104,12 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     #[must_use]
     pub fn with_assumed(self, assumed: AssumedSettings) -> Self {
         Self { assumed, ..self }
+    }
+
+    /// Gives a new server the path of its backup's directory, which it tells the coordinators.
+    #[must_use]
+    pub fn with_directory(self, directory: Option<String>) -> Self {
+        Self { directory, ..self }
     }
 
     /// The next change of the mirror's file, after [`ServerOutput::SaveMirror`]. Report its result before
@@ -456,7 +465,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
         match joining::enlist(now, &self.config, self.backup.clone(), response) {
             Err(end) => self.end(end),
-            Ok(enlisted) => {
+            Ok(mut enlisted) => {
+                enlisted.directory = self.directory.take().map(|path| (path, now));
                 assert!(self.me().is_none(), "a server never changes its id");
                 let server = enlisted.me;
                 self.identity.join(enlisted.cluster);

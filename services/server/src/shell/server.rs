@@ -16,6 +16,7 @@ use ramkeep_rpc::{
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::limits::MAX_DIRECTORY_PATH;
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::report::{StallCause, WorkerReport};
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
@@ -148,8 +149,11 @@ impl ServerShell {
         };
         let shared = backup.as_ref().map(BackupService::core);
         let mirror = backup.as_ref().map(|backup| mirroring::read(backup.directory()));
+        let directory = backup.as_ref().and_then(|it| std::path::absolute(it.directory()).ok());
+        let directory = directory.map(|path| path.display().to_string());
         let core = ServerCore::new(config, identity.clone(), shared)
             .with_assumed(options.assumed)
+            .with_directory(directory.filter(|path| path.len() <= MAX_DIRECTORY_PATH))
             .with_mirror(&mirror.unwrap_or_default());
         Ok(Arc::new_cyclic(|me| Self {
             me: me.clone(),
