@@ -23,6 +23,8 @@ const VIEW_TTL: Duration = Duration::from_millis(200);
 const NAMES_TTL: Duration = Duration::from_secs(300);
 /// Minimum interval between fetches of the names that an unknown table triggers.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// The error after [`LEADER_TIMEOUT`], with the remedy that `ramkeep status` gives after its longer wait.
+const NO_LEADER: &str = "no leader of the coordinators answers; a majority of the coordinators must run and be reachable";
 
 /// A response with its arrival time.
 type CachedAnswer<T> = Mutex<Option<(Instant, T)>>;
@@ -53,7 +55,7 @@ impl Leader {
     ) -> Result<T, String> {
         match timeout(LEADER_TIMEOUT, ask(self.coordinators.as_ref()?)).await {
             Ok(answer) => answer.map_err(|why| why.to_string()),
-            Err(_) => Err("no leader of the coordinators answers".to_owned()),
+            Err(_) => Err(NO_LEADER.to_owned()),
         }
     }
 

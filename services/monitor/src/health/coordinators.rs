@@ -9,6 +9,9 @@ use super::finding::Severity::{Detail, Problem, Warning};
 use super::finding::{Concern, Finding};
 use super::thresholds::{CAUGHT_UP_TIMEOUT, FOLLOWER_TIMEOUT, MAX_SLOTS_BEHIND, SILENCE_TIMEOUT};
 
+const SILENCE_REMEDY: &str =
+    "start it, check its disk and its link, or replace it, before you stop another";
+
 /// Whether a coordinator is alive, and has learned the decisions up to `slot`.
 pub fn has_caught_up(coordinator: &CoordinatorReport, slot: u64) -> bool {
     silence(coordinator) < CAUGHT_UP_TIMEOUT
@@ -49,11 +52,15 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
             let severity = if is_absent { Detail } else { Problem };
             // With a hung journal, it cannot store its promise to a new leader. It then answers
             // everybody but that leader.
-            let silent = if is_silent(status, follower) { ", and is silent" } else { "" };
-            let text = format!("coordinator {id} does not follow the leader{silent}");
+            let mut text = format!("coordinator {id} does not follow the leader");
+            let mut remedy = "see its log, and check its disk and its link to the leader";
+            if is_silent(status, follower) {
+                text += &format!(", and is silent at {}", follower.address);
+                remedy = SILENCE_REMEDY;
+            }
             found.push(
                 Finding::new(Concern::LaggingCoordinator, severity, text)
-                    .remedy("see its log, and check its disk and its link to the leader")
+                    .remedy(remedy)
                     .risk(format!("Coordinator {id} does not follow.")),
             );
         } else if is_stale || !has_caught_up(follower, slot) {
@@ -62,9 +69,8 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         }
         if is_silent(status, follower) {
             let text = format!("coordinator {id} at {} is silent", follower.address);
-            let remedy =
-                "start it, check its disk and its link, or replace it, before you stop another";
-            found.push(Finding::new(Concern::SilentCoordinator, Detail, text).remedy(remedy));
+            let finding = Finding::new(Concern::SilentCoordinator, Detail, text);
+            found.push(finding.remedy(SILENCE_REMEDY));
         }
     }
     let members = status.coordinators.iter().filter(|coordinator| coordinator.member).count();
