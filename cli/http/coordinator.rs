@@ -9,9 +9,10 @@ use ramkeep_monitor::prometheus::scrape;
 use ramkeep_rpc::Identity;
 use ramkeep_web::{Page, Site, dashboard_file};
 use ramkeep_wire::PeerId;
+use ramkeep_wire::limits::MAX_TABLES;
 use ramkeep_wire::report::GroupReport;
 
-use super::dashboard::Dashboard;
+use super::dashboard::{Dashboard, FIRST_TABLES};
 use super::{Leader, metrics_page, own_process, own_readiness};
 
 /// The HTTP handler of a coordinator.
@@ -80,7 +81,8 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
     async fn page(&self, path: &str) -> Option<Page> {
         match path {
             "/metrics" => {}
-            "/cluster.json" => return Some(self.dashboard.page(&self.leader).await),
+            "/cluster.json" => return Some(self.dashboard.page(&self.leader, FIRST_TABLES).await),
+            "/all-tables.json" => return Some(self.dashboard.page(&self.leader, MAX_TABLES).await),
             _ => return dashboard_file(path),
         }
         let group = (self.group)();

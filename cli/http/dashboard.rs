@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use ramkeep_command_runtime::survey::survey_servers;
-use ramkeep_monitor::dashboard::{self, TableSizes};
+use ramkeep_monitor::dashboard;
+use ramkeep_monitor::table_sizes::TableSizes;
 use ramkeep_rpc::Identity;
 use ramkeep_web::Page;
 use ramkeep_wire::coordinator::MappedTable;
@@ -16,8 +17,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::commands::status::recoveries::notes;
 
+/// The number of tables that a page gets each second, unless its user asks for all.
+pub(super) const FIRST_TABLES: usize = 10;
 /// Base time for which a survey is cached. Each server adds [`TTL_PER_SERVER`].
 const SURVEY_TTL: Duration = Duration::from_millis(500);
 const TTL_PER_SERVER: Duration = Duration::from_millis(10);
@@ -56,7 +58,8 @@ impl Dashboard {
         Self { client_identity, id, has_fixed_port, began: Instant::now(), state: Mutex::default() }
     }
 
-    pub(super) async fn page(&self, leader: &Leader) -> Page {
+    /// The figures, with a list of at most `max_tables` tables.
+    pub(super) async fn page(&self, leader: &Leader, max_tables: usize) -> Page {
         // The lock is held during a survey, so that concurrent requests share its result.
         let state = &mut *self.state.lock().await;
         if state.last.as_ref().is_some_and(|last| last.at.elapsed() > SIZES_TTL) {
@@ -71,6 +74,7 @@ impl Dashboard {
         };
         let CachedStats { at, json, .. } = state.last.insert(figures);
         json["age_ms"] = millis(at.elapsed());
+        json["tables"] = state.sizes.json(max_tables);
         Page::new("application/json", json.to_string())
     }
 
@@ -85,10 +89,8 @@ impl Dashboard {
         let _ = leader.ask(async |group| group.update_tables(map_version, tables).await).await;
         let at = Instant::now();
         let processes = survey_servers(&view.status, &self.client_identity).await;
-        let lacks_data = view.status.recoveries.iter().any(|recovery| recovery.missing.is_some());
-        let loss_notes = lacks_data.then(|| notes(&view.status, &view.power_losses, false));
-        let mut json = dashboard::json(&view, &processes, &loss_notes.unwrap_or_default());
-        json["tables"] = sizes.list(&view, &processes, tables);
+        sizes.update(&view, &processes, tables);
+        let mut json = dashboard::json(&view, &processes, tables);
         json["served_by"] = self.id.0.into();
         json["has_fixed_port"] = self.has_fixed_port.into();
         json["at_ms"] = millis(at - self.began);

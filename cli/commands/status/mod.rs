@@ -5,7 +5,7 @@ mod disks;
 mod domains;
 pub(super) mod findings;
 mod observation;
-pub(crate) mod recoveries;
+pub(super) mod recoveries;
 mod server;
 mod standbys;
 mod text;
@@ -20,8 +20,9 @@ use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
 use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::standbys::Failover;
+use ramkeep_monitor::ways_out::waits_for_memory;
 use ramkeep_monitor::work_left::WorkLeft;
-use ramkeep_monitor::{ClusterView, Process, failures, headroom, json, prometheus};
+use ramkeep_monitor::{ClusterView, Process, failures, headroom, json, losses, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::MappedTable;
@@ -53,9 +54,6 @@ pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
 }
-
-/// With more tablets than this, the text gives only their number.
-const MAX_TABLETS_SHOWN: usize = 32;
 
 /// Asks the coordinator, or one server, and prints the answer.
 pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
@@ -124,13 +122,11 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         return Ok(output.line("", &cluster_json(args, &seen, &tables, is_whole))?);
     }
     let ClusterObservation { view, processes, certificates, .. } = &seen;
-    let lists_tables = args.all || view.status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
-    // A warning about an index names its table, even if the tables are too many to list.
-    let tables = if lists_tables || !WaitingIndexes::of(processes).is_empty() {
-        coordinators.tables().await?
-    } else {
-        Vec::new()
-    };
+    // The advice about an index or a recovery names tables, even if they are too many to list.
+    let needs_tables = text::lists_tables(&view.status, args.all)
+        || !WaitingIndexes::of(processes).is_empty()
+        || waits_for_memory(&view.status);
+    let tables = if needs_tables { coordinators.tables().await? } else { Vec::new() };
     let health = evaluate(&Evidence {
         tables: &tables,
         expiring: &certificates.warnings(),
@@ -138,8 +134,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         ..seen.evidence(expected)
     });
     let warnings = findings::lines(&health, TOP_CONCERNS);
-    let listed = if lists_tables { &tables[..] } else { &[] };
-    let text = warnings + &text::status(view, processes, &health, listed, args.all);
+    let text = warnings + &text::status(view, processes, &health, &tables, args.all);
     let verdict = findings::verdict(&health, &text);
     Ok(output.line(text + &verdict, &Value::Null)?)
 }
@@ -170,6 +165,8 @@ fn cluster_json(
     json["repair_left"] =
         WorkLeft::of_repair(&seen.view, &seen.processes).unwrap_or(WorkLeft::NONE).json();
     failures::add_json(&mut json, status, &seen.view.failures);
+    failures::add_directories_json(&mut json, &seen.view.directories);
+    losses::add_json(&mut json, &seen.view.losses);
     failures::add_checkups_json(&mut json, &seen.view.checkups);
     with_reports(json, args, &seen.certificates, &seen.processes)
 }

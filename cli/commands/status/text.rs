@@ -17,20 +17,29 @@ use ramkeep_wire::plural;
 
 use super::disks;
 use super::findings::paragraph;
-use super::recoveries::{notes, recoveries};
+use super::recoveries::{lost_data, recoveries, ways_out};
 use crate::commands::moves::progress;
 
 const NOTHING: &str = "-";
 
-/// The status of the cluster, with the tablets of `listed`. `all` also lists recovered servers.
+/// With more tablets than this, the text gives only their number.
+const MAX_TABLETS_SHOWN: usize = 32;
+
+/// Whether the text lists each table and tablet.
+pub(super) fn lists_tables(status: &ClusterStatus, all: bool) -> bool {
+    all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN
+}
+
+/// The status of the cluster. `all` also lists recovered servers, and any number of tables.
 pub(super) fn status(
     view: &ClusterView,
     processes: &[Process],
     health: &Health,
-    listed: &[MappedTable],
+    known_tables: &[MappedTable],
     all: bool,
 ) -> String {
-    let ClusterView { status, ballot, domains, moves, power_losses, .. } = view;
+    let ClusterView { status, ballot, domains, moves, .. } = view;
+    let listed = if lists_tables(status, all) { known_tables } else { &[] };
     let availability = &health.availability;
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -73,9 +82,10 @@ pub(super) fn status(
     if !status.damaged.is_empty() {
         let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
     }
-    match notes(status, power_losses, all) {
-        notes if notes.is_empty() => {}
-        notes => drop(writeln!(text, "{notes}")),
+    for notes in [lost_data(view, all), ways_out(view, processes, known_tables)] {
+        if !notes.is_empty() {
+            let _ = writeln!(text, "{notes}");
+        }
     }
     let _ = writeln!(text, "{}", summary(status, availability));
     let _ = writeln!(text, "Headroom: {}", headroom::text(view));

@@ -146,6 +146,7 @@ fn fitted(line: &str, width: usize) -> &str {
 fn color(level: Level) -> Color {
     match level {
         Level::Good => Color::DarkGreen,
+        Level::Lost => Color::DarkMagenta,
         Level::Risk => Color::DarkYellow,
         Level::Down => Color::DarkRed,
     }

@@ -1,88 +1,31 @@
 //! The dashboard's data, as `services/web/dashboard/types.d.ts` describes it. It contains no keys
 //! and no values.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::coordinator::{CoordinatorReport, MappedTable, ServerReport, TabletState};
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{CoordinatorReport, LossRecord, MappedTable, ServerReport};
 use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
-use ramkeep_wire::{ServerId, TableId};
 use serde_json::{Value, json};
 
-use crate::adoptions::{Adoption, possibly_adopted};
-use crate::availability::{Availability, MasterService};
+use crate::adoptions::Adoption;
+use crate::availability::MasterService;
 use crate::failures::without_successor;
 use crate::health::{Concern, Health, follows, is_nearly_full};
 use crate::standbys::Failover;
 use crate::traffic::OperationCounts;
 use crate::verdict::{risk, server_state, verdict};
+use crate::ways_out::{WayOut, bring_back, give_up, make_room, waits_for_memory};
 use crate::work_left::WorkLeft;
-use crate::{ClusterView, Process, headroom};
+use crate::{ClusterView, Process, headroom, losses};
 
-/// Maximum number of tables that the page lists.
-const TABLES_SHOWN: usize = 10;
 /// Maximum number of dead servers without a successor that the page lists.
 const DEAD_SHOWN: usize = 16;
 
-/// The bytes of each table when all its masters last reported them.
-///
-/// Only a running master reports its part of a table. Without these sizes, a table would seem to
-/// shrink in an outage.
-#[derive(Debug, Default)]
-pub struct TableSizes(BTreeMap<TableId, u64>);
-
-impl TableSizes {
-    /// Takes the sizes that `processes` have reported, and lists the tables: those that are not
-    /// served first, and then the largest.
-    pub fn list(
-        &mut self,
-        view: &ClusterView,
-        processes: &[Process],
-        tables: &[MappedTable],
-    ) -> Value {
-        let mut reported = BTreeMap::<_, u64>::new();
-        let reports = processes.iter().filter_map(Process::traffic);
-        for (table, bytes) in reports.flat_map(|report| &report.tables) {
-            *reported.entry(*table).or_default() += bytes;
-        }
-        let availability = Availability::of_view(view, processes);
-        // A standby that has taken over counts the data only as it copies it.
-        let is_copying = possibly_adopted(&view.status).next().is_some();
-        let mut rows = Vec::from_iter(tables.iter().map(|table| {
-            let states = table.tablets.iter().map(|tablet| availability.state(tablet));
-            let unserved = states.filter(|state| is_down(*state)).count();
-            let now = reported.get(&table.table).copied().unwrap_or(0);
-            let known = self.0.get(&table.table).copied();
-            let bytes = match (unserved, is_copying) {
-                (0, false) => Some(now),
-                (0, true) => known.max(Some(now)),
-                _ => known,
-            };
-            (table, unserved, bytes)
-        }));
-        self.0 =
-            rows.iter().filter_map(|(table, _, bytes)| Some((table.table, (*bytes)?))).collect();
-        rows.sort_by_key(|(_, unserved, bytes)| (*unserved == 0, Reverse(*bytes)));
-        let listed = rows.iter().take(TABLES_SHOWN).map(|(table, unserved, bytes)| {
-            let tablets = table.tablets.len();
-            json!({ "name": table.name, "bytes": bytes, "tablets": tablets, "unserved": unserved })
-        });
-        json!({
-            "count": rows.len(),
-            "unserved": rows.iter().filter(|(_, unserved, _)| *unserved > 0).count(),
-            "listed": Vec::from_iter(listed),
-        })
-    }
-}
-
-fn is_down(state: TabletState) -> bool {
-    matches!(state, TabletState::Down | TabletState::Recovering)
-}
-
-/// The page's figures, except for the [tables](TableSizes::list). `processes` are the live servers,
-/// by id. `loss_notes` is what `status` says about the missing parts of logs.
-pub fn json(view: &ClusterView, processes: &[Process], loss_notes: &str) -> Value {
+/// The page's figures, except for the [list of tables](crate::table_sizes). `processes` are the live
+/// servers, by id.
+pub fn json(view: &ClusterView, processes: &[Process], tables: &[MappedTable]) -> Value {
     let status = &view.status;
     let verdict = verdict(view, processes);
     let failovers = Failover::of_view(view, processes);
@@ -103,17 +46,19 @@ pub fn json(view: &ClusterView, processes: &[Process], loss_notes: &str) -> Valu
         .recovered
         .iter()
         .map(|report| json!({ "master": report.master.0, "took_us": report.moments.committed_us }));
+    let (steps, last_resort) = ways_out(view, processes, tables);
     json!({
         "cluster": status.cluster.to_string(),
         "leader": status.leader.0,
         "level": verdict.level.name(),
         "verdict": verdict.title,
         "reasons": reasons,
-        "advice": advice(view, &verdict.health, loss_notes),
+        "advice": advice(view, &verdict.health, &steps),
+        "last_resort": Vec::from_iter(last_resort.iter().map(WayOut::json)),
+        "losses": Vec::from_iter(view.losses.iter().rev().map(|record| loss(view, record))),
         "coordinators": Vec::from_iter(status.coordinators.iter().map(|report| coordinator(view, report))),
         "servers": Vec::from_iter(servers),
-        "headroom": headroom::json(view.headroom),
-        "replicas": status.settings.replicas,
+        "headroom": headroom::dashboard_json(view),
         "bounds_us": LATENCY_BOUNDS_US,
         "recoveries": Vec::from_iter(recoveries),
         "recovered": Vec::from_iter(recovered),
@@ -124,23 +69,52 @@ pub fn json(view: &ClusterView, processes: &[Process], loss_notes: &str) -> Valu
     })
 }
 
-fn advice(view: &ClusterView, health: &Health, loss_notes: &str) -> Vec<Value> {
-    let stuck = view.status.recoveries.iter().filter(|recovery| recovery.stuck);
+/// The steps for the stuck recoveries, and those that the page holds back as a last resort. To give up data
+/// is an ordinary step only if no directory is absent.
+fn ways_out(
+    view: &ClusterView,
+    processes: &[Process],
+    tables: &[MappedTable],
+) -> (Vec<WayOut>, Vec<WayOut>) {
+    let mut steps = make_room(&view.status, processes, tables);
+    let mut last_resort = give_up(&view.status, &view.power_losses);
+    match bring_back(&view.status, &view.directories) {
+        Some(step) => steps.push(step),
+        None => steps.append(&mut last_resort),
+    }
+    (steps, last_resort)
+}
+
+fn advice(view: &ClusterView, health: &Health, recovery_steps: &[WayOut]) -> Vec<Value> {
+    // For a recovery that lacks data, the steps say more than the phase.
+    let stuck = view.status.recoveries.iter().filter(|it| it.stuck && it.missing.is_none());
     let phases = BTreeSet::from_iter(stuck.map(|recovery| recovery.phase.as_str()));
-    let phases = Vec::from_iter(phases).join("\n");
+    let phases = (!phases.is_empty()).then(|| Vec::from_iter(phases).join("\n"));
     let all = health.advice(&view.status).into_iter().map(|advice| {
+        let is_recovery = advice.concern == Concern::StuckRecovery;
         let remedy = match advice.concern {
-            // This finding's own remedy is to read these lines in `status`.
-            Concern::StuckRecovery if loss_notes.is_empty() => Some(phases.clone()),
-            Concern::StuckRecovery => Some(loss_notes.trim_end().to_owned()),
+            // This finding's own remedy is to read the phases and the steps in `status`.
+            Concern::StuckRecovery => phases.clone(),
             Concern::DeadServer if advice.texts.len() > 1 => {
                 advice.remedy.map(|remedy| format!("for each of them: {remedy}"))
             }
             _ => advice.remedy.map(str::to_owned),
         };
-        json!({ "findings": advice.texts, "remedy": remedy, "is_effect": advice.is_effect })
+        let steps = if is_recovery { recovery_steps } else { &[] };
+        // An operator who has no server to start must see the other ways to make room.
+        let is_prominent = is_recovery && waits_for_memory(&view.status);
+        json!({
+            "findings": advice.texts,
+            "remedy": remedy,
+            "steps": Vec::from_iter(steps.iter().map(WayOut::json)),
+            "is_effect": advice.is_effect && !is_prominent,
+        })
     });
     all.collect()
+}
+
+fn loss(view: &ClusterView, record: &LossRecord) -> Value {
+    json!({ "master": record.master.0, "text": losses::sentences(view, record) })
 }
 
 /// A line for the repair, and one for each drain.

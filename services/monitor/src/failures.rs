@@ -7,6 +7,8 @@ use ramkeep_wire::coordinator::{
 };
 use serde_json::{Value, json};
 
+use crate::shell_words::quote;
+
 /// Adds their fields to the JSON of a cluster's status.
 pub fn add_json(json: &mut Value, status: &ClusterStatus, failures: &FailureReport) {
     let links = failures.links.iter().map(|link| {
@@ -43,11 +45,36 @@ pub fn add_checkups_json(json: &mut Value, report: &CheckupReport) {
     json["hung_journals"] = journals.collect();
 }
 
+/// Adds the directories of the crashed servers to the JSON of a cluster's status.
+pub fn add_directories_json(json: &mut Value, directories: &[(ServerId, String)]) {
+    for server in json["servers"].as_array_mut().into_iter().flatten() {
+        let id = server["id"].as_u64().map(ServerId);
+        server["directory"] = id.and_then(|id| directory(directories, id)).into();
+    }
+}
+
 /// A server with its address, as in "server 2 (10.0.0.2:7110)".
 pub(crate) fn named(status: &ClusterStatus, server: ServerId) -> String {
     match address(status, server) {
         Some(address) => format!("server {server} ({address})"),
         None => format!("server {server}"),
+    }
+}
+
+/// The directory of a crashed server, if the coordinators know it.
+fn directory(directories: &[(ServerId, String)], server: ServerId) -> Option<&str> {
+    directories.iter().find(|(owner, _)| *owner == server).map(|(_, path)| path.as_str())
+}
+
+/// As [`named`], but with a crashed server's directory: "server 2 (10.0.0.2:7110, directory /srv/ramkeep)".
+pub(crate) fn named_with_directory(
+    status: &ClusterStatus,
+    directories: &[(ServerId, String)],
+    server: ServerId,
+) -> String {
+    match address(status, server).zip(directory(directories, server)) {
+        Some((address, path)) => format!("server {server} ({address}, directory {})", quote(path)),
+        None => named(status, server),
     }
 }
 

@@ -5,6 +5,7 @@ use ramkeep_wire::{ServerId, plural};
 use serde_json::{Value, json};
 
 use crate::figures::size_text;
+use crate::ways_out::waits_for_memory;
 use crate::{ClusterView, Process};
 
 /// The headroom as JSON. Each field is null while the leader does not know it.
@@ -43,16 +44,11 @@ pub fn text(view: &ClusterView) -> String {
             size_text(memory)
         ),
     };
-    let lacks = match limit {
-        HeadroomLimit::Memory => "memory",
-        HeadroomLimit::Frames => "frames",
-        HeadroomLimit::Disk => "disk space",
-    };
-    let lacks_servers = view.status.shortages.iter().any(|it| it.kind == ShortageKind::Backups);
+    let lacks = resource(limit);
     let has_copies = view.status.settings.replicas > 0;
     match bytes {
         // The figure still leaves room for a crashed master's data, so writes go on beyond it.
-        _ if lacks_servers => format!(
+        _ if lacks_servers(view) => format!(
             "{}, if the cluster keeps {lacks} free for a recovery; writes go on until it is full; to \
              ride out a loss, it needs more servers",
             if bytes == 0 { "none" } else { &amount }
@@ -66,6 +62,45 @@ pub fn text(view: &ClusterView) -> String {
             format!("{amount}; beyond that, the cluster would lack {lacks} to ride out a loss")
         }
         _ => format!("{amount}; beyond that, writes would lack {lacks}"),
+    }
+}
+
+/// What the dashboard shows of the headroom: [`json`], and a note on what the figures mean.
+pub(crate) fn dashboard_json(view: &ClusterView) -> Value {
+    let obstacle = why_no_crash_is_ridden_out(view);
+    let mut json = json(view.headroom);
+    json["is_at_risk"] = obstacle.is_some().into();
+    json["note"] = Value::from(match (obstacle, view.headroom) {
+        (Some(why), Some(_)) => {
+            format!("No crash can be ridden out, because {why}. Writes go on until it is full.")
+        }
+        (Some(why), None) => format!("No crash can be ridden out, because {why}."),
+        (None, Some(_)) => "Beyond that, the cluster would not ride out a crash.".to_owned(),
+        (None, None) => format!("This is unknown {}.", why_unknown(view)),
+    });
+    json
+}
+
+fn why_no_crash_is_ridden_out(view: &ClusterView) -> Option<String> {
+    if view.status.settings.replicas == 0 {
+        return Some("the cluster has `--replicas 0`".to_owned());
+    } else if lacks_servers(view) {
+        return Some("the cluster has too few servers".to_owned());
+    } else if waits_for_memory(&view.status) {
+        return Some("the cluster lacks memory for the last crash".to_owned());
+    }
+    let exhausted = view.headroom.filter(|headroom| headroom.bytes == 0)?;
+    Some(format!("the cluster has no spare {}", resource(exhausted.limit)))
+}
+
+fn lacks_servers(view: &ClusterView) -> bool {
+    view.status.shortages.iter().any(|it| it.kind == ShortageKind::Backups)
+}
+
+fn resource(limit: HeadroomLimit) -> &'static str {
+    match limit {
+        HeadroomLimit::Disk => "disk space",
+        other => limit_name(other),
     }
 }
 

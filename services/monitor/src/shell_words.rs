@@ -13,3 +13,9 @@ pub fn join(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let quoted = words.into_iter().map(|word| quote(word.as_ref()).into_owned());
     Vec::from_iter(quoted).join(" ")
 }
+
+/// Lists users' names, and counts `more` that are left out. The quotes show where a name with a comma ends.
+pub(crate) fn name_list(names: &[impl AsRef<str>], more: usize) -> String {
+    let list = Vec::from_iter(names.iter().map(|name| quote(name.as_ref()))).join(", ");
+    if more == 0 { list } else { format!("{list}, and {more} more") }
+}

@@ -13,6 +13,8 @@ use crate::{ClusterView, Process};
 pub enum Level {
     /// All is served and has its copies.
     Good,
+    /// As `Good`, but the cluster has lost data earlier.
+    Lost,
     /// All is served, and something needs an operator or time.
     Risk,
     /// Something is not served.
@@ -24,6 +26,7 @@ impl Level {
     pub fn name(self) -> &'static str {
         match self {
             Self::Good => "good",
+            Self::Lost => "lost",
             Self::Risk => "risk",
             Self::Down => "down",
         }
@@ -52,6 +55,7 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     if let (Err(why), true) = (health.readiness(), reasons.is_empty()) {
         reasons.push(format!("The cluster is not whole: {why}."));
     }
+    let copies = view.status.settings.replicas + 1;
     let (level, title) = if health.has(Concern::StuckRecovery) {
         (Level::Down, "No: a recovery needs you".to_owned())
     } else if health.has(Concern::Recovery) {
@@ -68,11 +72,12 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
         (Level::Risk, "No: there is only one copy".to_owned())
     } else if !reasons.is_empty() {
         (Level::Risk, "Served, but at risk".to_owned())
+    } else if !view.losses.is_empty() {
+        (Level::Lost, format!("Data was lost; the rest has {copies} copies"))
     } else {
-        let copies = view.status.settings.replicas + 1;
         (Level::Good, format!("Yes: {copies} copies of everything"))
     };
-    if level == Level::Good {
+    if matches!(level, Level::Good | Level::Lost) {
         reasons.extend(limits(view, processes));
     }
     Verdict { level, title, reasons, health }

@@ -2,11 +2,11 @@
 
 use ramkeep_wire::checkup::CheckupReport;
 use ramkeep_wire::coordinator::{
-    ClusterStatus, FailureReport, Headroom, PowerLoss, ServerReport, ServerState,
+    ClusterStatus, FailureReport, Headroom, LossRecord, PowerLoss, ServerReport, ServerState,
 };
 use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{Ballot, PeerId, ProtocolVersion};
+use ramkeep_wire::{Ballot, PeerId, ProtocolVersion, ServerId};
 
 use crate::adoptions::may_be_adopted;
 use crate::domains::Domains;
@@ -20,6 +20,10 @@ pub struct ClusterView {
     pub version: ProtocolVersion,
     /// The logs that wait for an operator after a power failure.
     pub power_losses: Vec<PowerLoss>,
+    /// The losses that were accepted, the oldest first.
+    pub losses: Vec<LossRecord>,
+    /// The directories of crashed servers that no live server has brought back.
+    pub directories: Vec<(ServerId, String)>,
     /// The failure domains.
     pub domains: Domains,
     /// The moves and drains.

@@ -2,12 +2,13 @@
 // SCREENSHOTS set to a directory, pictures go there.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
+import { dirname } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { chromium } from "playwright-core";
@@ -35,25 +36,28 @@ function operator(t) {
     await Promise.all(children.map((child) => child.exited));
     rmSync(data, { recursive: true, force: true });
   });
-  const start = (...flags) => {
-    const child = spawn(binary, flags, { env, stdio: ["ignore", "pipe", "ignore"] });
+  const launch = (program, flags) => {
+    const child = spawn(program, flags, { env, stdio: ["ignore", "pipe", "ignore"] });
     children.push(Object.assign(child, { exited: once(child, "exit") }));
     return child;
   };
+  const start = (...flags) => launch(binary, flags);
+  /** Runs a line in a shell, as an operator does who pastes it. */
+  const paste = (line) => launch("sh", ["-c", `PATH="$0:$PATH"; exec ${line}`, dirname(binary)]);
   const print = (...flags) => execFileSync(binary, flags, { env, encoding: "utf8" });
+  const complaint = (...flags) => spawnSync(binary, flags, { env, encoding: "utf8" }).stderr;
   const up = async (...flags) => {
     const child = start("up", "--json", "--memory=128MiB", ...flags);
+    const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+    const nextEvent = async () => JSON.parse((await lines.next()).value);
     const members = [];
-    for await (const line of createInterface(child.stdout)) {
-      members.push(JSON.parse(line));
-      if (members.at(-1).event === "ready") break;
-    }
+    while (members.at(-1)?.event !== "ready") members.push(await nextEvent());
     const ready = members.pop();
     env.RAMKEEP_COORDINATORS = ready.coordinators.join(",");
     const [coordinators, servers] = ["coordinator", "server"].map((role) => members.filter((it) => it.role === role));
-    return { child, coordinators, servers, dashboard: ready.dashboard };
+    return { child, nextEvent, coordinators, servers, dashboard: ready.dashboard };
   };
-  return { data, start, print, up, run: (...flags) => JSON.parse(print(...flags, "--json")) };
+  return { data, start, paste, print, complaint, up, run: (...flags) => JSON.parse(print(...flags, "--json")) };
 }
 
 /** Opens a dashboard. `errors` collects what the page throws, and its requests to other sites. */
@@ -72,8 +76,13 @@ async function open(t, origin) {
     await page.waitForTimeout(PICTURE_AFTER_MS);
     await page.screenshot({ path: `${pictures}/${name}.png`, fullPage: true });
   };
+  /** Shows the page as a phone does, and waits until nothing is wider than the screen. */
+  const narrow = async () => {
+    await page.setViewportSize({ width: 360, height: 740 });
+    await page.waitForFunction(() => document.documentElement.scrollWidth <= window.innerWidth);
+  };
   await page.goto(origin);
-  return { page, errors, shows, picture };
+  return { page, errors, shows, picture, narrow };
 }
 
 /** The first of `count` free ports in a row. They lie below those that the system hands out. */
@@ -89,13 +98,13 @@ async function freePorts(count) {
 }
 
 test("the page follows a crash, a join, a new leader and the loss of its coordinator", async (t) => {
-  const { data, start, run, up } = operator(t);
+  const { data, start, run, complaint, up } = operator(t);
   const { coordinators, servers, dashboard } = await up("--port=0");
   assert.ok(coordinators.some((node) => dashboard === `http://${node.http}/`), dashboard);
   const { leader } = run("status");
   const follower = coordinators.find((node) => node.id !== leader);
   const origin = `http://${follower.http}/`;
-  const { page, errors, shows, picture } = await open(t, origin);
+  const { page, errors, shows, picture, narrow } = await open(t, origin);
   await shows("#verdict", /^Yes/);
   assert.equal(await page.locator("#servers tbody tr").count(), 4);
   await shows("#standbys", "Standby of server 1, 2, 3, 4: none: it has less data than --standby-from");
@@ -135,13 +144,17 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   assert.equal(await page.locator("#tables img").count(), 0);
   assert.doesNotMatch(await (await page.request.get(`${origin}cluster.json`)).text(), /secret/);
   await page.emulateMedia({ colorScheme: "dark" });
-  await page.setViewportSize({ width: 360, height: 740 });
-  await page.waitForFunction(() => document.documentElement.scrollWidth <= window.innerWidth);
+  await narrow();
 
   process.kill(coordinators.find((node) => node.id === leader).pid, "SIGKILL");
   await shows("#activity", "has become the leader");
   await shows("#advice", `Coordinator ${leader} does not follow`);
+  await shows("#advice .remedy", "Start it, check its disk and its link, or replace it");
   await picture("narrow");
+  process.kill(coordinators.find((node) => node !== follower && node.id !== leader).pid, "SIGKILL");
+  const remedy = "a majority of the coordinators must run and be reachable";
+  await shows("#stale", remedy);
+  assert.match(complaint("status", "--deadline=1s"), new RegExp(remedy));
   process.kill(follower.pid, "SIGKILL");
   await shows("#stale", /These figures are \d+ s old: the coordinator that serves this page does not answer/);
   await shows("#stale", `coordinator ${leader} (${coordinators.find((node) => node.id === leader).address})`);
@@ -151,7 +164,7 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
 });
 
 test("the page's advice ends an outage of three servers, and the page outlives a restart of `up`", async (t) => {
-  const { data, start, print, run, up } = operator(t);
+  const { data, start, paste, print, run, up } = operator(t);
   const flags = [`--port=${await freePorts(PORTS_OF_UP)}`, `--data=${data}`];
   const first = await up(...flags);
   const { page, errors, shows, picture } = await open(t, first.dashboard);
@@ -185,7 +198,11 @@ test("the page's advice ends an outage of three servers, and the page outlives a
   await shows("#tables tr", /^unusednot served/);
   await shows("#unserved", /wait or fail\. Refused: \d/);
   assert.deepEqual(await Promise.all(["#rate", "#read-p99"].map(read)), ["0", "–"]);
-  for (const { address } of dead) await shows("#advice li:first-child .found", address);
+  const names = dead.map(({ id, address }) => `server ${id} (${address}, directory ${data}/server-${id}) is down`);
+  for (const name of names) await shows("#advice li:first-child .found", name);
+  await shows("#safe > :last-child", "accept-loss");
+  assert.doesNotMatch(await page.locator("#safe").innerText(), /accept-loss/);
+  await shows("#headroom-note.risk", "No crash can be ridden out");
   await picture("outage");
 
   const crash = page.locator("#activity li", { hasText: "has crashed" }).first();
@@ -195,13 +212,13 @@ test("the page's advice ends an outage of three servers, and the page outlives a
   assert.match(copied, /Server \d has crashed/);
 
   // The operator takes the first step, and no other.
-  const [found, remedy] = await Promise.all([".found", ".remedy"].map((it) => read(`#advice li:first-child ${it}`)));
+  const remedy = await read("#advice li:first-child .remedy");
   assert.match(remedy, /^For each of them: start it with its directory/);
   assert.doesNotMatch(await page.locator("#safe").innerText(), /start 1 more/);
-  const status = print("status");
-  for (const [, id, address] of found.matchAll(/server (\d) \((.+?)\) is down/gi)) {
-    assert.ok(status.includes(`server ${id} (${address}) is down: ${remedy.split(": ")[1]}`), status);
-    start("server", `--listen=${address}`, "--memory=128MiB", `--data=${data}/server-${id}`);
+  const status = print("status").replaceAll("`", "");
+  for (const name of names) {
+    assert.ok(status.includes(`${name}: ${remedy.split(": ")[1]}`), status);
+    paste((await first.nextEvent()).restart);
   }
   await shows("#activity", "All data is safe again");
   reader.kill();
@@ -233,9 +250,65 @@ test("the page's advice ends an outage of three servers, and the page outlives a
   await shows("#advice", "Coordinator 1 does not follow");
 });
 
+test("a loss and a new cluster stay named, and a phone finds every table", async (t) => {
+  const { data, start, paste, run, up } = operator(t);
+  const flags = [`--port=${await freePorts(PORTS_OF_UP)}`, "--coordinators=1", "--servers=3", "--replicas=1"];
+  const first = await up(...flags);
+  const { page, errors, shows, picture, narrow } = await open(t, first.dashboard);
+  await narrow();
+  await shows("#verdict", /^Yes/);
+  run("balance", "off");
+  const long = `\`${"a_long_name".repeat(22)}\`  end`;
+  const names = [...Array.from({ length: 11 }, (_, at) => `table${at}`), long];
+  for (const name of names) run("table", "create", name);
+  await shows("#tables-title", "10 of 12 tables");
+  await page.fill("#table-search", "END");
+  await shows("#tables-title", /^1 of 12 tables/);
+  const cell = page.locator("#tables .name");
+  assert.equal(await cell.innerText(), long);
+  assert.ok(await cell.evaluate((it) => it.scrollWidth <= it.clientWidth), "the name is cut off");
+  await narrow();
+  await picture("search");
+  await page.fill("#table-search", "");
+  await page.check("#all-tables input");
+  await shows("#tables-title", /^Tables$/);
+  assert.deepEqual(await cell.allInnerTexts(), names);
+
+  // All servers die, so no copy of any log is left.
+  for (const { pid } of first.servers) process.kill(pid, "SIGKILL");
+  for (const { id } of first.servers) start("server", "--listen=127.0.0.1:0", "--memory=128MiB", `--data=${data}/${id}`);
+  const commands = page.locator("#last-resort pre");
+  await commands.nth(2).waitFor({ state: "attached" });
+  await page.click("#last-resort summary");
+  await narrow();
+  await picture("last-resort");
+  for (const command of await commands.allInnerTexts()) assert.deepEqual(await paste(command).exited, [0, null]);
+  await shows("#activity", "The recovery of server 1 has ended without the data that is lost");
+  await shows("#safe.lost", "Data was lost");
+  await shows("#activity", "What the cluster holds now has all its copies");
+  const claimsSafety = async () => /was recovered|safe again|^Yes/m.test(await page.locator("main").innerText());
+  assert.equal(await claimsSafety(), false);
+  await picture("lost");
+  await page.reload();
+  await shows("#safe.lost #losses", /All data of server 1 is lost.*`a_long_name.*table0/);
+  await narrow();
+
+  run("shutdown", "--discard-data");
+  await first.child.exited;
+  await up(...flags);
+  await shows("#activity", /Cluster \w+ has replaced cluster \w+, without its data/);
+  await shows("#safe.lost", "A new cluster");
+  assert.equal(await claimsSafety(), false);
+  await picture("new");
+  await page.reload();
+  await shows("#safe.lost #losses", /^This is a new cluster/);
+  assert.deepEqual(errors, []);
+});
+
 test("no number of moves or joins pushes a crash out of the events", () => {
   const up = (id) => ({ id, state: "up" });
-  let before = { level: "good", leader: 1, servers: [up(1), up(2)], recovered: [], adoptions: [], moves: [] };
+  const calm = { level: "good", leader: 1, losses: [], recovered: [], adoptions: [], moves: [] };
+  let before = { ...calm, servers: [up(1), up(2)] };
   let events = [];
   const change = (fields) => {
     const after = { ...before, ...fields };

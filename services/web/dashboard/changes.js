@@ -78,7 +78,7 @@ export function ratesBetween(before, after) {
 /**
  * @param {Cluster} before
  * @param {Cluster} after
- * @returns {Entry[]}
+ * @returns {Omit<Entry, "when">[]}
  */
 function eventsBetween(before, after) {
   /** @type {Omit<Entry, "when">[]} */
@@ -92,9 +92,16 @@ function eventsBetween(before, after) {
     if (state === "drained") events.push({ text: `Server ${id} has left` });
     else events.push({ text: `Server ${id} has crashed or stopped`, level: "down", kind: "crash" });
   }
+  for (const { text } of after.losses.toReversed()) {
+    if (before.losses.every((loss) => loss.text !== text)) events.push({ text, level: "down", kind: "crash" });
+  }
   for (const { master, took_us } of after.recovered) {
     if (before.recovered.some((recovery) => recovery.master === master)) continue;
-    events.push({ text: `The data of server ${master} was recovered in ${duration(took_us)}`, level: "good" });
+    if (after.losses.some((loss) => loss.master === master)) {
+      events.push({ text: `The recovery of server ${master} has ended without the data that is lost`, level: "down" });
+    } else {
+      events.push({ text: `The data of server ${master} was recovered in ${duration(took_us)}`, level: "good" });
+    }
   }
   for (const { master } of before.adoptions) {
     if (after.adoptions.some((adoption) => adoption.master === master)) continue;
@@ -111,23 +118,42 @@ function eventsBetween(before, after) {
   }
   // A crash and its repair can both fall between two answers.
   const hasCrash = events.some(({ kind }) => kind === "crash");
-  if (after.level === "good") {
-    if (before.level !== "good" || hasCrash) events.push({ text: "All data is safe again", level: "good" });
-  } else if (before.level === "good" && !hasCrash) {
-    events.push({ text: sentence(after.advice[0]?.findings[0] ?? after.verdict), level: after.level });
-  } else if (before.level === "down" && after.level === "risk") {
-    events.push({ text: "All data is served again" });
-  }
-  return events.map((event) => ({ ...event, when: clock(new Date()) }));
+  return [...events, ...changeOfLevel(before, after, hasCrash)];
 }
 
 /**
- * Adds what has happened between two answers to the events.
+ * After a loss, no event speaks of all data, and none is green.
+ * @param {Cluster} before
+ * @param {Cluster} after
+ * @param {boolean} hasCrash
+ * @returns {Omit<Entry, "when">[]}
+ */
+function changeOfLevel(before, after, hasCrash) {
+  const [wasCalm, isCalm] = [before, after].map(({ level }) => level === "good" || level === "lost");
+  const hasLoss = after.losses.length > 0;
+  if (isCalm) {
+    const text = hasLoss ? "What the cluster holds now has all its copies" : "All data is safe again";
+    return wasCalm && !hasCrash ? [] : [{ text, level: after.level }];
+  }
+  if (wasCalm && !hasCrash) return [{ text: sentence(after.advice[0]?.findings[0] ?? after.verdict), level: after.level }];
+  if (before.level !== "down" || after.level !== "risk") return [];
+  return [{ text: hasLoss ? "What the cluster holds now is served" : "All data is served again" }];
+}
+
+/**
+ * Adds what has happened between two answers to the events. The events of another cluster go.
  * @param {Entry[]} events The newest first.
  * @param {Cluster} before
  * @param {Cluster} after
+ * @returns {Entry[]}
  */
 export function withNewEvents(events, before, after) {
+  const when = clock(new Date());
+  if (before.cluster !== after.cluster) {
+    const [old, next] = [before, after].map(({ cluster }) => cluster.slice(0, 8));
+    return [{ when, text: `Cluster ${next} has replaced cluster ${old}, without its data`, level: "down", kind: "crash" }];
+  }
+  const latest = eventsBetween(before, after).map((event) => ({ ...event, when }));
   const room = { ...MAX_EVENTS };
-  return [...eventsBetween(before, after).reverse(), ...events].filter(({ kind = "change" }) => room[kind]-- > 0);
+  return [...latest.reverse(), ...events].filter(({ kind = "change" }) => room[kind]-- > 0);
 }

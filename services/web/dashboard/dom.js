@@ -19,6 +19,18 @@ export function make(tag, className, ...children) {
 }
 
 /**
+ * A bar that is filled to `share`, with a text beside it.
+ * @param {number} share
+ * @param {string} text
+ * @param {string} level
+ */
+export function fill(share, text, level = "") {
+  const bar = make("div", level);
+  bar.style.width = `${100 * share}%`;
+  return make("div", "fill", make("div", "bar", bar), make("span", "", text));
+}
+
+/**
  * Gives an element of a list an identity, so that `write` keeps it when others come and go.
  * @param {string | number} key
  * @param {HTMLElement} element

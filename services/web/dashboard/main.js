@@ -5,7 +5,9 @@ import { ratesBetween, withNewEvents } from "./changes.js";
 import { makeCharts } from "./charts.js";
 import { find, keyed, make, write } from "./dom.js";
 import { dashboardAt } from "./links.js";
+import { withReplacement } from "./replaced.js";
 import { show } from "./show.js";
+import { needsAllTables } from "./tables.js";
 
 const POLL_INTERVAL_MS = 1_000;
 const FETCH_TIMEOUT_MS = 3_000;
@@ -22,11 +24,12 @@ let [measuredAt, failure] = [Date.now(), ""];
 
 /** @returns {Promise<Cluster>} */
 async function ask() {
-  const response = await fetch("cluster.json", { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) }).catch(() => {
-    throw new Error("the coordinator that serves this page does not answer");
+  const path = needsAllTables() ? "all-tables.json" : "cluster.json";
+  const response = await fetch(path, { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) }).catch(() => {
+    throw new Error("the coordinator that serves this page does not answer; start it, or check the network to it");
   });
   if (!response.ok) throw new Error((await response.text()).trim());
-  return response.json();
+  return withReplacement(await response.json());
 }
 
 /** @param {Cluster} cluster */
@@ -35,7 +38,7 @@ function take(cluster) {
   if (before?.at_ms === cluster.at_ms) return;
   // An average over an outage would hide it.
   const rates = before && !failure && cluster.at_ms > before.at_ms ? ratesBetween(before, cluster) : null;
-  events = before ? withNewEvents(events, before, cluster) : [];
+  events = last ? withNewEvents(events, last, cluster) : [];
   [last, measuredAt] = [cluster, Date.now() - cluster.age_ms];
   addToCharts(rates);
   show(cluster, rates, events);

@@ -1,11 +1,12 @@
 // Writes the cluster's figures into the page.
 
-/** @import { Advice, Cluster, Entry, Rates, Server, Table } from "./types.js" */
-import { find, keyed, make, write } from "./dom.js";
+/** @import { Advice, Cluster, Entry, Rates, Server, Step } from "./types.js" */
+import { fill, find, keyed, make, write } from "./dom.js";
 import { count, duration, sentence, size } from "./format.js";
+import { showTables } from "./tables.js";
 
-/** Of the findings that share a remedy, the page names this many. */
-const MAX_FINDINGS = 5;
+/** Of the findings that share a remedy, the page names this many. As many dead servers are listed. */
+const MAX_FINDINGS = 16;
 
 /**
  * Formats the commands in a text, which stand between backticks.
@@ -13,24 +14,37 @@ const MAX_FINDINGS = 5;
  */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? make("code", "", part) : part));
 
+/**
+ * A table's name or a path can have a backtick, so a step's text gets no format.
+ * @param {Step} step
+ */
+function stepItem({ text, commands }) {
+  const lines = commands.map((command) => keyed(command, make("pre", "", make("code", "", command))));
+  return make("div", "step", make("p", "", text), ...lines);
+}
+
 /** @param {Advice} advice */
-function adviceItem({ findings, remedy }) {
+function adviceItem({ findings, remedy, steps }) {
   const more = findings.length > MAX_FINDINGS ? [`and ${findings.length - MAX_FINDINGS} more`] : [];
-  const found = [...findings.slice(0, MAX_FINDINGS), ...more].join("; ");
-  const item = make("li", "", make("p", "found", ...withCode(sentence(found))));
+  const found = [...findings.slice(0, MAX_FINDINGS).map(sentence), ...more].join("\n");
+  const item = make("li", "", make("p", "found", ...withCode(found)));
   if (remedy !== null) item.append(make("p", "remedy", ...withCode(sentence(remedy))));
+  item.append(...steps.map(stepItem));
   return keyed(remedy ?? found, item);
 }
 
-/**
- * @param {number} share
- * @param {string} text
- * @param {string} level
- */
-function fill(share, text, level = "") {
-  const bar = make("div", level);
-  bar.style.width = `${100 * share}%`;
-  return make("div", "fill", make("div", "bar", bar), make("span", "", text));
+/** @param {Cluster} cluster */
+function showSafety({ level, verdict, losses, reasons, advice, last_resort }) {
+  find("#safe").className = `answer ${level}`;
+  write("#verdict", verdict);
+  write("#losses", ...losses.map(({ text }) => keyed(text, make("li", "", text))));
+  write("#reasons", ...reasons.map((text) => make("li", "", text)));
+  write("#advice", ...advice.filter(({ is_effect }) => !is_effect).map(adviceItem));
+  const effects = advice.filter(({ is_effect }) => is_effect);
+  write("#effects ul", ...effects.map(adviceItem));
+  find("#effects").hidden = effects.length === 0;
+  write("#last-resort div", ...last_resort.map(stepItem));
+  find("#last-resort").hidden = last_resort.length === 0;
 }
 
 /**
@@ -73,28 +87,6 @@ function showStandbys({ servers }) {
 }
 
 /**
- * @param {Table} table
- * @param {number} largest The bytes of the largest table.
- */
-function tableRow({ name, bytes, tablets, unserved }, largest) {
-  const service = unserved === tablets ? "not served" : `${unserved} of ${tablets} tablets not served`;
-  const text = bytes === null ? "size unknown" : bytes === 0 ? "empty" : size(bytes);
-  const cell = Object.assign(make("td", "name", name), { title: name });
-  const bar = make("td", "", fill((bytes ?? 0) / largest, text, unserved > 0 ? "down" : ""));
-  if (unserved > 0) cell.append(make("p", "state down", service));
-  return keyed(name, make("tr", "", cell, bar));
-}
-
-/** @param {Cluster} cluster */
-function showTables({ tables: { count: all, unserved, listed } }) {
-  const title = all > listed.length ? `${listed.length} of ${all.toLocaleString("en")} tables` : "Tables";
-  write("#tables-title", unserved > 0 ? `${title} · ${unserved.toLocaleString("en")} not fully served` : title);
-  const largest = Math.max(1, ...listed.map(({ bytes }) => bytes ?? 0));
-  const rows = listed.map((table) => tableRow(table, largest));
-  write("#tables tbody", ...(rows.length > 0 ? rows : [make("tr", "", make("td", "dim", "There is no table."))]));
-}
-
-/**
  * @param {Cluster} cluster
  * @param {Rates | null} rates
  */
@@ -108,13 +100,13 @@ function showSpeed({ tables }, rates) {
 }
 
 /** @param {Cluster} cluster */
-function showHeadroom({ headroom: { bytes, objects, memory, limit }, replicas }) {
+function showHeadroom({ headroom: { bytes, objects, memory, limit, note, is_at_risk } }) {
   write("#headroom-bytes", bytes === null ? "–" : size(bytes));
   write("#headroom-objects", count(objects));
   write("#headroom-memory", memory === null ? "–" : size(memory));
   write("#headroom-limit", limit ?? "–");
-  const beyond = replicas > 0 ? "the cluster would not ride out a crash" : "writes would fail";
-  write("#headroom-note", bytes === null ? "The leader cannot tell at present." : `Beyond that, ${beyond}.`);
+  write("#headroom-note", ...withCode(note));
+  find("#headroom-note").className = is_at_risk ? "state risk" : "dim";
 }
 
 /**
@@ -135,8 +127,9 @@ function showActivity({ recoveries, adoptions, moves, obstacle, work_left }, eve
     entries.push({ when: "moving", text: `From server ${from} to server ${to}: ${size(bytes)} so far`, level: "good" });
   }
   if (obstacle !== null) entries.push({ when: "waiting", text: `Moves wait: ${obstacle}`, level: "risk" });
-  const item = (/** @type {Entry} */ { when, text, level }) =>
-    make("li", level ?? "", make("span", "", when), make("span", "", ...withCode(text)));
+  // A loss counts as a crash, and its text has the names of tables.
+  const item = (/** @type {Entry} */ { when, text, level, kind }) =>
+    make("li", level ?? "", make("span", "", when), make("span", "", ...(kind === "crash" ? [text] : withCode(text))));
   const items = [...entries.map(item), ...events.map((event) => keyed(event.when + event.text, item(event)))];
   write("#activity", ...(items.length > 0 ? items : ["Nothing since this page was opened."]));
 }
@@ -148,13 +141,7 @@ function showActivity({ recoveries, adoptions, moves, obstacle, work_left }, eve
  */
 export function show(cluster, rates, events) {
   write("#about", `cluster ${cluster.cluster.slice(0, 8)} · coordinator ${cluster.leader} leads`);
-  find("#safe").className = `answer ${cluster.level}`;
-  write("#verdict", cluster.verdict);
-  write("#reasons", ...cluster.reasons.map((text) => make("li", "", text)));
-  const effects = cluster.advice.filter(({ is_effect }) => is_effect);
-  write("#advice", ...cluster.advice.filter(({ is_effect }) => !is_effect).map(adviceItem));
-  write("#effects ul", ...effects.map(adviceItem));
-  find("#effects").hidden = effects.length === 0;
+  showSafety(cluster);
   showSpeed(cluster, rates);
   showHeadroom(cluster);
   const row = (/** @type {Server} */ server) => serverRow(server, rates?.byServer.get(server.id) ?? null);

@@ -1,6 +1,7 @@
 // What `cluster.json` holds. services/monitor/src/dashboard.rs writes it.
 
-export type Level = "good" | "risk" | "down";
+/** `lost` is `good` after a loss of data. */
+export type Level = "good" | "lost" | "risk" | "down";
 
 /** Counts since a master started. */
 export interface Traffic {
@@ -15,10 +16,19 @@ export interface Traffic {
   timed_refusals: number[];
 }
 
+/** Something that an operator can do. Its texts can hold the names of tables. */
+export interface Step {
+  text: string;
+  /** Lines for a shell, each of which takes the step by itself. */
+  commands: string[];
+}
+
 /** Findings that have the same remedy. */
 export interface Advice {
   findings: string[];
   remedy: string | null;
+  /** The steps of the remedy, or the choices that it leaves. */
+  steps: Step[];
   /** Whether the first remedy is likely to end these findings too. */
   is_effect: boolean;
 }
@@ -67,22 +77,29 @@ export interface Cluster {
   reasons: string[];
   /** The most important first. */
   advice: Advice[];
+  /** The steps that give up data which is missing. */
+  last_resort: Step[];
+  /** The data that is lost for good, the newest first. `master` is null for the data of an earlier cluster. */
+  losses: { master: number | null; text: string }[];
   coordinators: { id: number; address: string; state: string }[];
   /** The coordinator that serves the page. */
   served_by: number;
   /** Whether its `--http` has named the port. */
   has_fixed_port: boolean;
   servers: Server[];
-  /** As in `status --json`. */
+  /** As in `status --json`, with a note. */
   headroom: {
     bytes: number | null;
     objects: number | null;
     memory: number | null;
     limit: "memory" | "frames" | "disk" | null;
+    /** What the figures mean, or why there are none. */
+    note: string;
+    /** Whether the cluster cannot ride out a crash. */
+    is_at_risk: boolean;
   };
-  /** The backups of each write. */
-  replicas: number;
   bounds_us: number[];
+  /** Only `all-tables.json` lists every table. */
   tables: { count: number; unserved: number; listed: Table[] };
   recoveries: { master: number; phase: string; stuck: boolean }[];
   recovered: { master: number; took_us: number | null }[];

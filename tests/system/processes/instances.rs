@@ -166,7 +166,7 @@ fn sound_instances_serve_beside_damaged_ones_and_the_doctor_names_each_dead_one(
     let (mut parent, _) = start(command(&cluster, data.path(), 3), 1);
     let named_as_down = || {
         let told = cluster.run(&["doctor"]).stdout();
-        [one, two, three].map(|child| told.contains(&format!("({}) is down", child.address)))
+        [one, two, three].map(|child| told.contains(&format!("({}, directory ", child.address)))
     };
     await_that("both dead instances are named", || named_as_down() == [true, false, true]);
 

@@ -1,9 +1,10 @@
 //! `status` calls a tablet served exactly when a new client can read it, and its advice works.
 
+use std::path::Path;
 use std::time::Duration;
 
 use ramkeep_client::blocking::BlockingClient;
-use ramkeep_cluster::blocking::eventually;
+use ramkeep_cluster::blocking::{Supervised, eventually};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 use self::Access::{Nothing, ReadOnly, ReadWrite};
 use super::backups::restart;
 use crate::harness::{Apart, Cluster, arguments_of, await_that, send, suspend};
-use crate::support::add_server;
+use crate::support::{add_server, shell_in};
 
 /// New tables go to different masters, so each of three servers gets one.
 const TABLES: [&str; 3] = ["a", "b", "c"];
@@ -256,7 +257,95 @@ fn without_replicas_a_last_server_serves_and_a_crash_is_called_a_loss() {
     assert!(!trial.printed("status").contains("First start"));
     trial.follow("status", "recovery accept-loss");
     trial.assert_serves([ReadWrite; 3]);
+    let status = trial.printed("status");
+    assert!(status.contains("LOST: All data of server 3 is lost."), "{status}");
+    let loss = &trial.cluster.json(&["status"])["losses"][0];
+    assert_eq!(loss["kind"], "tail");
+    assert!(status.contains(&format!("Tables: {}\n", loss["tables"][0].as_str().unwrap())));
     trial.kill(1);
     trial.follow("status", "recovery accept-loss");
     trial.assert_serves([ReadWrite; 3]);
+}
+
+/// Runs a line in a shell of another working directory, as an operator does who pastes it.
+fn paste(line: &str) -> Supervised {
+    let script = format!("ramkeep() {{ exec \"$R\" \"$@\"; }}; {line}");
+    Supervised::start(&mut shell_in(Path::new("/"), &script)).unwrap().killed_on_drop()
+}
+
+#[test]
+#[ignore = "long"]
+fn the_commands_that_up_prints_bring_back_the_directories_that_status_names() {
+    let parent = tempfile::tempdir().unwrap();
+    let data = parent.path().canonicalize().unwrap().join("it's `a` $place");
+    let flags = ["--coordinators=1", "--servers=2", "--replicas=1", "--poll=never"];
+    let cluster = Cluster::start(&[&flags[..], &["--data", data.to_str().unwrap()]].concat());
+    cluster.json(&["table", "create", "t"]);
+    cluster.json(&["put", "t", "key", "value"]);
+    let kill = |role, at: usize| {
+        cluster.of_role(role)[at].kill();
+        format!("exec {}", cluster.next_event()["restart"].as_str().unwrap())
+    };
+    let lines = [kill("server", 0), kill("server", 1)];
+    // The coordinator is the last child of `up`, and has the directories in its journal.
+    let coordinator = kill("coordinator", 0);
+    let _coordinator = paste(&coordinator);
+    let _empty = add_server(&cluster, &parent.path().join("empty"), "--memory 64MiB --poll never");
+
+    let status = eventually("a loss is offered", || {
+        Some(cluster.run(&["status"]).stdout()).filter(|text| text.contains("accept-loss"))
+    });
+    let status = status.unwrap();
+    let (earlier, _) = status.split_once("accept-loss").unwrap();
+    let (_, step) = earlier.split_once("First start these servers").unwrap();
+    let servers = &cluster.json(&["status"])["servers"];
+    for (at, name) in ["server-1", "server-2"].into_iter().enumerate() {
+        assert_eq!(servers[at]["directory"].as_str(), data.join(name).to_str());
+        assert!(step.contains(&format!("place/{name}')")), "{status}");
+    }
+
+    let _servers = lines.map(|line| paste(&line));
+    assert_eq!(cluster.json(&["get", "t", "key", "--deadline=60s"])["value"], "value");
+    assert!(!cluster.run(&["status"]).stdout().contains("LOST"));
+}
+
+/// Fills three masters beyond their headroom and kills one. Then pastes the first command of `status` that
+/// has all these `words`, and waits until every tablet is served.
+fn make_room_with(words: [&str; 2]) {
+    const NAMES: [&str; 2] = ["-it's `my` $(cache)", "other"];
+    const VALUE: [u8; 100_000] = [7; _];
+    let flags = ["--coordinators=1", "--servers=3", "--workers=1", "--poll=never"];
+    let cluster = Cluster::start(&flags);
+    let client = BlockingClient::connect(&cluster.addresses).unwrap();
+    let client = client.with_deadline(SUCCESS_DEADLINE);
+    for (name, count) in NAMES.into_iter().zip([1_000, 30]) {
+        let table = client.create_spread_table(name).unwrap();
+        (0..count).for_each(|key| _ = table.write(key.to_string(), VALUE).unwrap());
+    }
+    cluster.of_role("server")[0].kill();
+    let command = eventually("the ways out are listed", || {
+        let status = cluster.run(&["status"]).stdout();
+        // The small table is recovered first.
+        let down = status.lines().find(|line| line.starts_with("Tables that wait for memory"))?;
+        let mut lines =
+            status.lines().filter(|_| down.contains("cache") && !down.contains("other"));
+        lines.find(|line| words.iter().all(|word| line.contains(word))).map(str::to_owned)
+    });
+    assert!(paste(&command.unwrap()).wait().unwrap().success());
+    await_that("every tablet is served", || {
+        cluster.json(&["status"])["recoveries"].as_array().unwrap().is_empty()
+    });
+    assert_eq!(client.open_table("other").unwrap().scan().count(), 30);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_eviction_that_status_offers_makes_room_for_a_recovery() {
+    make_room_with(["table evict", "cache"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_drop_that_status_offers_makes_room_for_a_recovery() {
+    make_room_with(["table drop", "cache"]);
 }

@@ -48,6 +48,8 @@ pub async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failu
     Ok(ClusterView {
         redundancy: coordinators.redundancy().await?,
         power_losses: coordinators.power_losses(&status).await?.losses,
+        losses: coordinators.loss_records(&status).await?,
+        directories: coordinators.absent_directories().await?,
         failures: failures(coordinators).await?,
         headroom: headroom(coordinators).await?,
         ballot: response.ballot,

@@ -3,6 +3,7 @@
 use ramkeep_wire::coordinator::ClusterStatus;
 
 use super::{Concern, Finding, Health, HealthCheck, Severity};
+use crate::ways_out::awaited_servers;
 
 /// Findings of one kind that have the same remedy.
 #[derive(Debug)]
@@ -17,13 +18,14 @@ pub(crate) struct Advice<'a> {
 impl Health {
     /// The findings that endanger the data or its service, the most important first.
     ///
-    /// A dead server whose data is not recovered comes before all else, because the other findings
+    /// A dead server whose directory a recovery needs comes before all else, because the other findings
     /// are its effects. Say that three of four servers are dead. The last one lacks backups, and one
     /// new server mends that. But only the dead servers' directories have the missing data.
     pub(crate) fn advice(&self, status: &ClusterStatus) -> Vec<Advice<'_>> {
+        let awaited = awaited_servers(status);
         let is_cause = |finding: &Finding| {
-            let mut masters = status.recoveries.iter().map(|recovery| Some(recovery.master));
-            finding.concern == Concern::DeadServer && masters.any(|id| id == finding.server)
+            finding.concern == Concern::DeadServer
+                && finding.server.is_some_and(|server| awaited.contains(&server))
         };
         let mut findings = Vec::from_iter(self.findings.iter().filter(|it| needs_operator(it)));
         // A degraded cluster lacks servers, and the dead ones say which to start.

@@ -8,7 +8,8 @@ use super::capacity::is_small;
 use super::evidence::Evidence;
 use super::finding::Severity::Warning;
 use super::finding::{Concern, Finding};
-use crate::failures::{named, without_successor};
+use crate::failures::{named_with_directory, without_successor};
+use crate::ways_out::awaited_servers;
 
 /// Runs after the other checks, because its advice depends on their findings.
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
@@ -18,12 +19,14 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     let also_absent = checkups.iter().flat_map(|report| &report.also_absent).copied();
     // A drain only makes the leader forget a dead server. It restores no copy, and makes no room.
     let drain_suffices = !found.iter().any(|finding| finding.concern.prevents_whole());
-    let recovering = BTreeSet::from_iter(status.recoveries.iter().map(|report| report.master));
+    let awaited = awaited_servers(status);
     let dead = without_successor(status).map(|server| server.entry.server);
-    let dead = dead.filter(|id| recovering.contains(id));
+    let dead = dead.filter(|id| awaited.contains(id));
     let remedy = |id| {
-        if recovering.contains(&id) && status.settings.replicas > 0 {
-            "start it with its directory, or another server if that is lost".to_owned()
+        if awaited.contains(&id) && status.settings.replicas > 0 {
+            "start it with its directory (`ramkeep up` prints the command for its own servers), or \
+             another server if that directory is lost"
+                .to_owned()
         } else if drain_suffices {
             format!("start it, or run `ramkeep drain {id}` if it is gone for good")
         } else {
@@ -32,7 +35,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         }
     };
     for id in BTreeSet::from_iter(dead.chain(absent).chain(also_absent)) {
-        let text = format!("{} is down", named(status, id));
+        let text = format!("{} is down", named_with_directory(status, evidence.directories, id));
         let finding = Finding::new(Concern::DeadServer, Warning, text);
         found.push(finding.remedy(&remedy(id)).of_server(id));
     }

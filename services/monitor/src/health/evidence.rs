@@ -28,6 +28,8 @@ pub struct Evidence<'a> {
     pub failures: Option<&'a FailureReport>,
     /// The disks, journals and clocks that fail.
     pub checkups: Option<&'a CheckupReport>,
+    /// As in [`ClusterView::directories`].
+    pub directories: &'a [(ServerId, String)],
     /// The processes that were asked for their reports, also those that did not answer.
     pub processes: &'a [Process],
     /// The servers' own statistics, if they were queried. Heartbeats alone are then not enough.
@@ -57,6 +59,7 @@ impl<'a> Evidence<'a> {
             moves: Some(&view.moves),
             failures: Some(&view.failures),
             checkups: Some(&view.checkups),
+            directories: &view.directories,
             processes,
             ..Self::default()
         }

@@ -19,6 +19,7 @@ use crate::verdict::{Level, verdict};
 use crate::{ClusterView, Process};
 
 mod checkups;
+mod losses;
 mod serving;
 mod standbys;
 
@@ -97,6 +98,8 @@ fn view_of(status: ClusterStatus) -> ClusterView {
         ballot: Ballot { round: 1, peer: PeerId(1) },
         version: ProtocolVersion::OLDEST,
         power_losses: Vec::new(),
+        losses: Vec::new(),
+        directories: Vec::new(),
         domains,
         moves,
         failures: FailureReport::default(),
@@ -237,11 +240,11 @@ fn the_silence_of_a_coordinator_has_three_stages() {
 }
 
 #[test]
-fn the_problem_of_a_silent_coordinator_points_to_its_disk() {
+fn the_problem_of_a_silent_coordinator_says_to_start_it_or_to_check_its_disk() {
     let health = after(|it| it.coordinators[2].silent_us = Some(3_000_000));
     let problem = health.findings.iter().find(|it| it.severity == Severity::Problem).unwrap();
     assert!(problem.to_string().contains("is silent"), "{problem}");
-    assert!(problem.to_string().contains("check its disk"), "{problem}");
+    assert!(problem.to_string().contains("start it, check its disk"), "{problem}");
 }
 
 #[test]
@@ -338,7 +341,7 @@ fn the_dashboard_lists_a_dead_server_until_it_has_a_successor() {
     status.servers[1].entry.recovered = true;
     let mut view = view_of(status);
     view.failures.crashed.push((ServerId(2), Domain::Named("west".to_owned())));
-    let second = |view: &ClusterView| crate::dashboard::json(view, &[], "")["servers"][1].clone();
+    let second = |view: &ClusterView| crate::dashboard::json(view, &[], &[])["servers"][1].clone();
     let dead = second(&view);
     assert_eq!(dead["state"], "crashed");
     assert_eq!(dead["address"], "s2");

@@ -3,21 +3,21 @@
 use ramkeep_wire::checkup::DiskVitals;
 use ramkeep_wire::coordinator::{Headroom, HeadroomLimit, MappedTable, Tablet};
 use ramkeep_wire::disk::DiskState;
-use ramkeep_wire::report::{ProcessReport, TrafficReport};
+use ramkeep_wire::report::{MAX_REPORTED_TABLES, ProcessReport, TrafficReport};
 use ramkeep_wire::{KeyHash, LogPosition, TableId};
 use serde_json::json;
 
 use super::*;
 use crate::availability::UnservedCause::{NoAnswer, NoBackup, SilentBackup};
 use crate::availability::{Availability, MasterService};
-use crate::dashboard::{self, TableSizes};
-use crate::headroom;
+use crate::table_sizes::TableSizes;
+use crate::{dashboard, headroom};
 
 const READ_ONLY: MasterService = MasterService::ReadOnly { working: 1, required: 2 };
 
 /// A cluster on one machine, whose only tablet is on server 1. Each letter is a server: `a` has both
 /// roles, `m` only a master, `b` only a backup, and `x` has crashed and is recovered.
-fn cluster(servers: &str, min_replicas: u8) -> ClusterView {
+pub(super) fn cluster(servers: &str, min_replicas: u8) -> ClusterView {
     let mut status = whole();
     let model = status.servers[0].clone();
     let server = |(letter, id): (char, u64)| {
@@ -176,8 +176,6 @@ fn the_doctor_gives_a_remedy_only_for_the_dead_server() {
 #[test]
 fn a_headroom_that_is_zero_or_unknown_has_a_reason() {
     let mut view = cluster("aaa", 1);
-    assert!(headroom::text(&view).starts_with("unknown until `ramkeep upgrade finish`"));
-    view.version = ProtocolVersion::NEWEST;
     view.status.recoveries.push(recovery(false));
     assert_eq!(headroom::text(&view), "unknown during a recovery");
     let limit = HeadroomLimit::Memory;
@@ -187,7 +185,12 @@ fn a_headroom_that_is_zero_or_unknown_has_a_reason() {
         headroom::text(&view),
         "none, because the cluster has no spare memory to ride out a loss; writes go on until it is full"
     );
+    let note = |view: &ClusterView| headroom::dashboard_json(view)["note"].to_string();
+    assert!(note(&view).contains("No crash can be ridden out, because the cluster has no spare"));
+    view.headroom.as_mut().unwrap().bytes = 1;
+    assert!(note(&view).contains("Beyond that"));
     view.status.shortages.push(Shortage { kind: ShortageKind::Backups, ..shortage(false) });
+    assert!(note(&view).contains("No crash can be ridden out, because the cluster has too few"));
     let degraded = headroom::text(&view);
     assert!(degraded.contains("writes go on") && degraded.ends_with("more servers"), "{degraded}");
 }
@@ -206,13 +209,14 @@ fn the_dashboard_first_advises_to_start_the_servers_whose_data_is_missing() {
     for master in [ServerId(3), ServerId(4)] {
         view.status.recoveries.push(RecoveryReport { master, ..recovery(true) });
     }
-    let advice = &dashboard::json(&view, &[], "what is missing\n")["advice"];
-    let remedy = "for each of them: start it with its directory, or another server if that is lost";
-    assert_eq!(advice[0]["remedy"], remedy);
-    assert_eq!(advice[0]["findings"], json!(["server 3 (s3) is down", "server 4 (s4) is down"]));
-    assert_eq!(advice[1]["remedy"], "what is missing");
+    view.directories.push((ServerId(4), "/srv/four".to_owned()));
+    let advice = &dashboard::json(&view, &[], &[])["advice"];
+    let remedy = advice[0]["remedy"].as_str().unwrap();
+    assert!(remedy.starts_with("for each of them: start it with its directory"), "{remedy}");
+    let findings = ["server 3 (s3) is down", "server 4 (s4, directory /srv/four) is down"];
+    assert_eq!(advice[0]["findings"], json!(findings));
     assert_eq!([&advice[0]["is_effect"], &advice[1]["is_effect"]], [false, true]);
-    let degraded = &dashboard::json(&cluster("aax", 1), &[], "")["advice"];
+    let degraded = &dashboard::json(&cluster("aax", 1), &[], &[])["advice"];
     assert_eq!(degraded[0]["findings"], json!(["server 3 (s3) is down"]));
 }
 
@@ -239,16 +243,26 @@ fn a_table_that_is_not_served_keeps_its_size_and_comes_first() {
     };
     let view = cluster("aaaa", 1);
     let tables = Vec::from_iter((1..=12).map(|id| table(id, id.min(3))));
+    let list = |sizes: &mut TableSizes, processes: &[Process]| {
+        sizes.update(&view, processes, &tables);
+        sizes.json(10)
+    };
     let mut sizes = TableSizes::default();
-    let calm = sizes.list(&view, &[reporting(1, 900), reporting(2, 70)], &tables);
+    let calm = list(&mut sizes, &[reporting(1, 900), reporting(2, 70)]);
     assert_eq!(calm["listed"][2], json!({ "name": "t3", "bytes": 0, "tablets": 1, "unserved": 0 }));
 
     let [dead] = silent(2);
     let processes = [reporting(1, 900), dead];
-    let outage = sizes.list(&view, &processes, &tables);
+    let outage = list(&mut sizes, &processes);
     assert_eq!((&outage["count"], &outage["unserved"]), (&json!(12), &json!(1)));
     let first = json!({ "name": "t2", "bytes": 70, "tablets": 1, "unserved": 1 });
     assert_eq!(outage["listed"][0], first);
-    let unknown = TableSizes::default().list(&view, &processes, &tables);
+    let unknown = list(&mut TableSizes::default(), &processes);
     assert_eq!(unknown["listed"][0]["bytes"], json!(null));
+
+    let mut crowded = reporting(3, 5);
+    let report = crowded.report.as_mut().unwrap().traffic.as_mut().unwrap();
+    report.tables.resize(MAX_REPORTED_TABLES, (TableId(99), 1));
+    let left_out = &list(&mut sizes, &[crowded])["listed"][3];
+    assert_eq!((&left_out["name"], &left_out["bytes"]), (&json!("t4"), &json!(null)));
 }

@@ -192,7 +192,7 @@ fn the_work_that_is_left_falls_with_a_move_and_has_no_time_while_it_is_blocked()
     view.moves = moves.clone();
     let later = WorkLeft::of_repair(&view, &processes).unwrap();
     assert!(later.bytes == first.bytes - GIB / 4 && later.time < first.time, "{later}");
-    let page = crate::dashboard::json(&view, &processes, "");
+    let page = crate::dashboard::json(&view, &processes, &[]);
     assert_eq!(page["work_left"][0]["text"], later.to_string());
     assert_eq!(page["work_left"][1]["what"], "draining");
 
