@@ -19,6 +19,8 @@ planted::mutants! {
     MERGE_OVERLAPPING = "merge-overlapping",
     /// Groups: removes entries from the roster although their members live.
     UNLIST_THE_LIVING = "unlist-the-living",
+    /// Client: a batch that follows a restore keeps the results that it has from the old table.
+    BATCH_MIXES_TABLES = "batch-mixes-tables",
     /// Client: decides a fast commit before its votes are synced.
     DECIDE_UNCONFIRMED = "decide-unconfirmed",
     /// Client: an attempt without changes does not validate an object that it has only assumed.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ramkeep_wire::{Micros, Version};
+use ramkeep_wire::{Micros, TableId, Version};
 
 use super::roster::RosterEntry;
 use crate::Object;
@@ -42,6 +42,8 @@ pub struct MemberView {
     version: Version,
     /// Whether a member's key was found gone since the roster was read.
     has_lost_member: bool,
+    /// The table that the reads are of.
+    table: Option<TableId>,
 }
 
 fn version_of(roster: Option<&Object>) -> Version {
@@ -65,6 +67,16 @@ impl MemberView {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.listed.iter().all(|member| member.value.is_none())
+    }
+
+    /// Records the table that is read from here on. Returns whether a restore has replaced the table of the
+    /// earlier reads. All members are then due, and the roster must be read again.
+    pub fn switch_to(&mut self, table: TableId) -> bool {
+        let is_replaced = self.table.replace(table).is_some_and(|earlier| earlier != table);
+        if is_replaced {
+            self.listed.iter_mut().for_each(|member| member.next_read = Micros(0));
+        }
+        is_replaced
     }
 
     /// Takes a new state of the roster.

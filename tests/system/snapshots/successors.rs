@@ -1,6 +1,7 @@
 //! A program goes on with the table that `restore --replace` has put in the place of its own.
 
 use std::iter::from_fn;
+use std::sync::Once;
 use std::time::Duration;
 
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
@@ -74,6 +75,69 @@ fn each_kind_of_call_goes_on_with_the_restored_table() -> Result<(), Error> {
     for (number, (call, table)) in calls.iter().zip(handles).enumerate() {
         assert_eq!((call(&table), table.id()), (Ok(true), restored), "call {number}");
     }
+    Ok(())
+}
+
+/// More items than a batch sends at once.
+const LONG_BATCH: usize = 4_200;
+
+/// A key of a batch. When the client first looks at the batch's last key, the table is restored.
+struct TriggeringKey<'a>(Option<(&'a SavedCluster, &'a Once)>, &'static str);
+
+impl AsRef<[u8]> for TriggeringKey<'_> {
+    fn as_ref(&self) -> &[u8] {
+        if let Some((saved, once)) = self.0 {
+            once.call_once(|| saved.restore());
+        }
+        self.1.as_bytes()
+    }
+}
+
+fn long_batch<'a>(
+    saved: &'a SavedCluster,
+    once: &'a Once,
+    key: &'static str,
+) -> impl Iterator<Item = TriggeringKey<'a>> {
+    (1..=LONG_BATCH).map(move |at| TriggeringKey((at == LONG_BATCH).then_some((saved, once)), key))
+}
+
+#[test]
+fn the_results_of_a_batch_come_from_one_table() {
+    let saved = SavedCluster::start(1, 0);
+    let once = Once::new();
+    let read = saved.table.multi_read(&Vec::from_iter(long_batch(&saved, &once, "k0"))).unwrap();
+    assert!(read.into_iter().all(|object| value(object) == "saved"));
+
+    let once = Once::new();
+    let items = Vec::from_iter(long_batch(&saved, &once, "n").map(|key| (key, 1)));
+    let (sums, errors): (Vec<_>, Vec<_>) =
+        saved.table.multi_increment(&items).into_iter().partition(Result::is_ok);
+    assert!(!sums.is_empty() && !errors.is_empty());
+    assert!(errors.iter().all(|error| *error == Err(Error::Timeout { maybe_applied: true })));
+    assert_eq!(saved.table.increment("n", 0), Ok(sums.len() as i64));
+}
+
+planted::caught! {
+    ramkeep_client::mutants::BATCH_MIXES_TABLES => the_results_of_a_batch_come_from_one_table,
+}
+
+#[test]
+fn the_list_of_a_group_comes_from_one_table() -> Result<(), Error> {
+    let saved = SavedCluster::start(1, 0);
+    let group = saved.table.group("workers");
+    let ttl = Duration::from_secs(600);
+    let early = group.join("early", ttl)?;
+    saved.place.run_on(&saved.cluster, "create").json();
+    assert!(early.leave()?);
+    let _late = group.join("late", ttl)?;
+    let mut lists = saved.separate_handle().group("workers").watch();
+    let mut next_values = || {
+        let members = lists.next_within(WAIT_TIMEOUT).unwrap().unwrap();
+        Vec::from_iter(members.into_iter().map(|member| member.value))
+    };
+    assert_eq!(next_values(), ["late"]);
+    saved.restore();
+    assert_eq!(next_values(), ["early"]);
     Ok(())
 }
 

@@ -127,7 +127,8 @@ impl Table {
         self.run_each(items.len(), operation, sum_outcome).await
     }
 
-    /// Runs the operations. Those that find their table replaced run again on its successor.
+    /// Runs the operations. If a restore replaces the table meanwhile, they run again on its successor, and no
+    /// result of the old table is returned (rule `batch-from-one-table`).
     async fn run_each<'o, O: Into<AnyOperation<'o>>, T>(
         &self,
         count: usize,
@@ -139,23 +140,40 @@ impl Table {
         let mut table = self.id();
         let mut results =
             run_batch(shard, count, |at| operation(table, at), &convert, self.deadline).await;
-        loop {
-            let is_missed = |at: &usize| matches!(results[*at], Err(Error::TableNotFound));
-            let missed = Vec::from_iter((0..count).filter(is_missed));
-            if missed.is_empty() {
-                return results;
-            }
+        let is_missed = |result: &Result<T, Error>| matches!(result, Err(Error::TableNotFound));
+        while results.iter().any(is_missed) {
             if let Err(error) = Box::pin(shards.follow_restore(table, deadline)).await {
-                missed.into_iter().for_each(|at| results[at] = Err(error.clone()));
-                return results;
+                let missed = results.iter_mut().filter(|result| is_missed(result));
+                missed.for_each(|result| *result = Err(error.clone()));
+                break;
             }
             table = self.id();
-            let repeat = |at: usize| operation(table, missed[at]);
+            let mut pending = Vec::new();
+            for (at, result) in results.iter_mut().enumerate() {
+                planted::hook!(BATCH_MIXES_TABLES if !is_missed(result) => continue);
+                // The snapshot may contain a change of the old table, so a repeat could apply it twice.
+                if may_have_run(result) && is_change(operation(table, at).into()) {
+                    *result = Err(Error::Timeout { maybe_applied: true });
+                } else {
+                    pending.push(at);
+                }
+            }
+            let repeat = |at: usize| operation(table, pending[at]);
             let repeated =
-                run_batch(shard, missed.len(), repeat, &convert, deadline.since(clock::now()));
-            for (result, at) in repeated.await.into_iter().zip(&missed) {
+                run_batch(shard, pending.len(), repeat, &convert, deadline.since(clock::now()));
+            for (result, at) in repeated.await.into_iter().zip(&pending) {
                 results[*at] = result;
             }
         }
+        results
     }
+}
+
+/// Whether an operation with this result has taken effect, or may have.
+fn may_have_run<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Ok(_) | Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)))
+}
+
+fn is_change(operation: AnyOperation<'_>) -> bool {
+    operation.item(&mut [0; 8]).op.mutates()
 }

@@ -110,16 +110,17 @@ impl Group {
     ///
     /// Say that the roster lists A. Then B joins, A leaves, and the read of A's key finds nothing. Only a
     /// later roster shows B. So the roster is read again after a member has gone, and for as long as no
-    /// member is left.
+    /// member is left. After a restore all is read again, so that the list comes from one table.
     pub(super) async fn update(
         &self,
         view: &mut MemberView,
-        needs_roster: bool,
+        mut needs_roster: bool,
         deadline: Micros,
     ) -> Result<(), Error> {
         let table =
             || self.table.with_deadline(deadline.since(clock::now()).min(self.table.deadline));
         let mut is_repeated = false;
+        needs_roster |= view.switch_to(self.table.id());
         loop {
             if needs_roster || is_repeated {
                 view.handle_roster(table().read(self.keys.roster()).await?.as_ref());
@@ -127,6 +128,10 @@ impl Group {
             let asked = clock::now();
             let keys = Vec::from_iter(view.due(asked).map(|id| self.keys.member(id)));
             view.handle_reads(asked, table().multi_read(&keys).await?);
+            if view.switch_to(self.table.id()) {
+                needs_roster = true;
+                continue;
+            }
             if !view.has_lost_member() || (is_repeated && !view.is_empty()) {
                 return Ok(());
             }
