@@ -27,12 +27,20 @@ pub(crate) struct RestoreArgs {
     /// Drop tables that have the same names, once the restored ones are complete
     #[arg(long, env = "RAMKEEP_RESTORE_REPLACE")]
     replace: bool,
+    /// With --replace: drop them even if parts are down; a transaction that was committing may then survive in other
+    /// tables only in part
+    #[arg(long)]
+    accept_torn_transactions: bool,
+    /// Keep the saved versions even where they may have named other values, so that a stale condition can match
+    /// [default: the objects of such a table get a fresh version]
+    #[arg(long, env = "RAMKEEP_RESTORE_KEEP_VERSIONS")]
+    keep_versions: bool,
     /// Give the tables the grants that they have in the snapshot, even those that were revoked since
-    /// [default: a table that exists keeps its present grants]
+    /// [default: only in a cluster that has never had a table]
     #[arg(long, env = "RAMKEEP_RESTORE_SAVED_RIGHTS")]
     saved_rights: bool,
     /// As --saved-rights, and also restore the grants on all tables and the blocked names, even with
-    /// --table or into a cluster that has tables
+    /// --table or into a cluster that has had tables
     #[arg(long)]
     cluster_rights: bool,
     #[command(flatten)]
@@ -46,6 +54,8 @@ impl RestoreArgs {
             tables: self.table.clone(),
             new_name: self.new_name.clone(),
             replace: self.replace,
+            accept_torn_transactions: self.accept_torn_transactions,
+            keep_versions: self.keep_versions,
             saved_rights: self.saved_rights,
             cluster_rights: self.cluster_rights,
         };
@@ -65,7 +75,7 @@ impl RestoreArgs {
         if written.expired > 0 {
             text += &format!("\n{} had expired", count(written.expired, "more object"));
         }
-        text += &format!("\n{}", rights_text(&restored));
+        text += &format!("\n{}\n{}", versions_text(&restored), rights_text(&restored));
         let json = json!({
             "id": label.id.to_string(),
             "name": label.name,
@@ -74,12 +84,24 @@ impl RestoreArgs {
             "tables": names,
             "objects": written.objects,
             "expired": written.expired,
+            "fresh_versions": restored.renumbered,
             "present_rights": restored.with_present_rights,
             "cluster_rights": restored.has_cluster_rights,
             "bytes": written.bytes,
             "seconds": seconds,
         });
         Ok(output.line(text, &json)?)
+    }
+}
+
+/// Says whether the objects have their saved versions.
+fn versions_text(restored: &RestoredSnapshot) -> String {
+    match restored.renumbered.len() {
+        0 => "versions: the saved ones".to_owned(),
+        tables => format!(
+            "versions: fresh ones in {}, where the saved ones may have named other values; see --keep-versions",
+            count(tables, "table")
+        ),
     }
 }
 

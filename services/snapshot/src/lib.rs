@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod mutants;
+pub mod restore;
 #[cfg(feature = "shell")]
 pub mod shell;
 pub mod take;

@@ -13,4 +13,8 @@ planted::mutants! {
     READER_IGNORES_TOMBSTONES = "reader-ignores-tombstones",
     /// Snapshot: the reader leaves out the changes of keys that are still locked.
     READER_IGNORES_LOCKS = "reader-ignores-locks",
+    /// Restore: objects keep their versions in the place of any table, whatever its origin.
+    RESTORE_TRUSTS_NAME = "restore-trusts-name",
+    /// Restore: a dropped table counts as if it had never existed.
+    RESTORE_FORGETS_DROPS = "restore-forgets-drops",
 }

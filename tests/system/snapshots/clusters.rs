@@ -41,7 +41,7 @@ fn the_snapshot_of_a_lost_cluster_is_named_and_kept() {
         assert_eq!(done.code(), 0, "{done:?}");
         assert!(done.stderr().contains(id), "{done:?}");
     }
-    let line = format!("restore --replace --snapshot {id}");
+    let line = format!("restore --replace --keep-versions --snapshot {id}");
     place.run_on(&new, &line).json();
     assert_eq!(dump(&new), expected);
 }
@@ -76,4 +76,22 @@ fn a_new_cluster_gets_the_requests_to_keep_tables_together_or_to_spread_them() {
     let placements = [&a, &b, &wide, &plain].map(|table| &table["placement"]);
     assert_eq!(placements, ["together", "together", "spread", "one_master"]);
     assert_eq!((&a["servers"], &wide["cause"]), (&b["servers"], &"requested".into()));
+}
+
+#[test]
+fn a_restore_does_not_change_where_a_table_of_the_cluster_lies() {
+    let live = cluster(2, 0);
+    let place = Place::new();
+    for (name, request) in [("a", "together"), ("b", "together"), ("c", "spread")] {
+        fill(&live, name, 1);
+        live.json(&["table", request, name]);
+    }
+    place.run_on(&live, "create").json();
+    live.json(&["table", "spread", "b"]);
+    live.json(&["table", "together", "c"]);
+    place.run_on(&live, "restore --table a --as copy").json();
+    place.run_on(&live, "restore --replace").json();
+    let marks = ["a", "b", "c", "copy"].map(|name| live.listed_table(name)["together"].clone());
+    assert_eq!(marks, [true, false, true, false]);
+    assert_eq!(live.listed_table("c")["placement"], "together");
 }

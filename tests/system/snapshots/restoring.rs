@@ -8,7 +8,8 @@ use rustix::process::Signal;
 
 use super::gate::{Gate, Held};
 use super::support::{
-    Place, REMOVED_VERSION, Running, client, cluster, dump, fill, fill_sample, objects, table_names,
+    Place, REMOVED_VERSION, Running, client, cluster, dump, fill, fill_sample, objects,
+    table_names, without_versions,
 };
 use crate::harness::{Cluster, await_that, run, send};
 
@@ -160,7 +161,8 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
     assert_eq!(saved["tables"], serde_json::json!([]));
     client.open_table(unfinished).unwrap().write("stray", "v").unwrap();
     place.run_on(&target, "restore").json();
-    assert_eq!(dump(&target), dump(&source));
+    // The cluster has had a table of the name, so the objects have a fresh version.
+    assert_eq!(without_versions(dump(&target).lines()), without_versions(dump(&source).lines()));
 }
 
 #[test]

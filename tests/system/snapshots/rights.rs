@@ -99,3 +99,28 @@ fn an_empty_cluster_gets_no_grant_on_all_tables_that_it_has_revoked() {
         assert_eq!(grants(&cluster), ["* read,write,admin *"]);
     }
 }
+
+#[test]
+fn a_dropped_table_gets_its_saved_grants_only_on_request() {
+    let (own, place) = saved_cluster();
+    run(&own, "user block eve");
+    place.run_on(&own, "create").json();
+    let other = cluster(1, 0);
+    assert_eq!(place.run_on(&other, "restore").json()["cluster_rights"], true);
+    for cluster in [own, other] {
+        assert_eq!(grants(&cluster), ["bob read,write t"]);
+        run(&cluster, "revoke all --user bob --table t");
+        run(&cluster, "user unblock eve");
+        for line in ["restore", "restore --table t"] {
+            run(&cluster, "table drop t");
+            let done = place.run_on(&cluster, line);
+            assert_eq!(done.json()["cluster_rights"], false);
+            assert!(done.stderr().contains("bob lacks read,write on table t"), "{done:?}");
+            assert_eq!(grants(&cluster), [""; 0]);
+            assert_eq!(run(&cluster, "user")["blocked"], json!([]));
+        }
+        run(&cluster, "table drop t");
+        place.run_on(&cluster, "restore --saved-rights").json();
+        assert_eq!(grants(&cluster), ["bob read,write t"]);
+    }
+}

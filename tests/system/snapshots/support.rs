@@ -76,6 +76,15 @@ pub(crate) fn fill_sample(cluster: &Cluster) {
     }
 }
 
+/// The lines of [`objects`] or of a [`dump`], without the objects' versions.
+pub(crate) fn without_versions<'a>(lines: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let strip = |line: &str| match line.rsplit_once(", version ") {
+        Some((object, rest)) => format!("{object},{}", rest.split_once(',').unwrap().1),
+        None => line.to_owned(),
+    };
+    lines.into_iter().map(strip).collect()
+}
+
 /// The objects of a table in sorted lines, with deadlines to the minute.
 pub(crate) fn objects(client: &BlockingClient, table: &str) -> Vec<String> {
     let scan = client.open_table(table).unwrap().scan().map(Result::unwrap);

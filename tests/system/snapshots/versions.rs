@@ -1,12 +1,14 @@
-//! No write after a restore repeats a version of the table that it succeeds.
+//! After a restore, one version of a key names no second value.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use ramkeep_client::Version;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
+use ramkeep_client::{Error, Reject, Version};
+use serde_json::json;
 
+use super::gate::Gate;
 use super::support::{Place, client, cluster, objects, table_names};
 use crate::harness::await_that;
 
@@ -34,6 +36,103 @@ fn assert_above(client: &BlockingClient, highest: &mut Version) {
     let [lowest, _] = write_all(&table);
     assert!(lowest > *highest, "{lowest} after {highest}");
     *highest = write_all(&table)[1];
+}
+
+/// Creates a table with one key, and returns the key's version.
+fn create_with(client: &BlockingClient, name: &str, value: &str) -> Version {
+    client.create_table(name).unwrap().write("apple", value).unwrap()
+}
+
+/// Asserts that the key has this value in `prices`, and that a condition with the `stale` version fails.
+#[track_caller]
+fn assert_renumbered(client: &BlockingClient, value: &str, stale: Version) {
+    let table = client.open_table("prices").unwrap();
+    let object = table.read("apple").unwrap().unwrap();
+    assert_eq!(object.value, value);
+    let written = table.write_with("apple", "stale", Reject::unless_version(stale));
+    assert_eq!(written, Err(Error::Rejected { version: Some(object.version) }));
+    assert!(stale < object.version && object.version < table.write("apple", "next").unwrap());
+}
+
+#[test]
+fn a_table_that_takes_the_name_of_another_gets_a_fresh_version() {
+    let cluster = cluster(1, 0);
+    let place = Place::new();
+    let client = client(&cluster);
+    let held = create_with(&client, "prices", "1.00");
+    assert_eq!(create_with(&client, "staging", "2.00"), held);
+    place.run_on(&cluster, "create").json();
+    let line = "restore --table staging --as prices --replace";
+    assert_eq!(place.run_on(&cluster, line).json()["fresh_versions"], json!(["prices"]));
+    let first = client.open_table("prices").unwrap().read("apple").unwrap().unwrap().version;
+    assert_renumbered(&client, "2.00", held);
+
+    client.drop_table("prices").unwrap();
+    place.run_on(&cluster, "restore --table prices").json();
+    assert_renumbered(&client, "1.00", first);
+
+    place.run_on(&cluster, &format!("{line} --keep-versions")).json();
+    assert_eq!(objects(&client, "prices"), objects(&client, "staging"));
+}
+
+#[test]
+fn a_snapshot_of_another_cluster_or_of_an_earlier_table_gets_a_fresh_version() {
+    let place = Place::new();
+    let own = cluster(1, 0);
+    let saved = create_with(&client(&own), "prices", "saved");
+    place.run_on(&own, "create").json();
+    client(&own).drop_table("prices").unwrap();
+    for (cluster, drops) in [(own, false), (cluster(1, 0), false), (cluster(1, 0), true)] {
+        let client = client(&cluster);
+        assert_eq!(create_with(&client, "prices", "other"), saved);
+        if drops {
+            client.drop_table("prices").unwrap();
+        }
+        place.run_on(&cluster, "restore --replace").json();
+        assert_renumbered(&client, "saved", saved);
+    }
+}
+
+#[test]
+fn objects_keep_their_versions_if_no_other_table_has_had_the_name() {
+    let cluster = cluster(1, 0);
+    let place = Place::new();
+    let client = client(&cluster);
+    create_with(&client, "prices", "saved");
+    place.run_on(&cluster, "create").json();
+    let saved = objects(&client, "prices");
+    client.drop_table("prices").unwrap();
+    assert_eq!(place.run_on(&cluster, "restore").json()["fresh_versions"], json!([]));
+    assert_eq!(objects(&client, "prices"), saved);
+
+    place.run_on(&cluster, "create").json();
+    for _ in 0..2 {
+        create_with(&client, "prices", "later");
+        place.run_on(&cluster, "restore --replace").json();
+        assert_eq!(objects(&client, "prices"), saved);
+    }
+}
+
+#[test]
+fn a_restore_begins_again_if_another_table_takes_the_name_meanwhile() {
+    let cluster = cluster(1, 0);
+    let place = Place::new();
+    let client = client(&cluster);
+    let saved = create_with(&client, "prices", "saved");
+    place.run_on(&cluster, "create").json();
+    let file = &place.files("segments")[0];
+    let first = Gate::at(file);
+    let restore = place.start_on(&cluster, "restore --replace");
+    let verifying = first.await_reader();
+    let second = Gate::at(file);
+    verifying.release();
+    let filling = second.await_reader();
+    client.drop_table("prices").unwrap();
+    assert_eq!(create_with(&client, "prices", "other"), saved);
+    filling.release();
+    assert_eq!(restore.wait().json()["fresh_versions"], json!(["prices"]));
+    assert_renumbered(&client, "saved", saved);
+    assert_eq!(table_names(&client), ["prices"]);
 }
 
 #[test]
@@ -135,11 +234,16 @@ fn a_table_whose_data_is_lost_is_replaced_without_its_master() {
     let client = client(&cluster);
     write_saved(&client.create_table("t").unwrap());
     place.run_on(&cluster, "create").json();
+    // Only the master of the restored table uses the versions that this restore reserves.
+    place.run_on(&cluster, "restore --replace").json();
     let mut highest = Version(0);
     assert_above(&client, &mut highest);
     cluster.owners_of("t")[0].kill();
     await_that("it is down", || cluster.run(&["status", "--json"]).stdout().contains("crashed"));
-    place.run_on(&cluster, "restore --replace").json();
+    let refused = place.run_on(&cluster, "restore --replace");
+    assert!(refused.stderr().contains("--accept-torn-transactions"), "{refused:?}");
+    assert_eq!(table_names(&client), ["t"]);
+    place.run_on(&cluster, "restore --replace --accept-torn-transactions").json();
     assert_above(&client, &mut highest);
 }
 

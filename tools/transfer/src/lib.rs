@@ -9,6 +9,7 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod cluster_clock;
+mod cluster_host;
 pub mod collections;
 pub mod export;
 pub mod load;
@@ -17,6 +18,5 @@ mod observer;
 mod pipeline;
 pub mod restore;
 pub mod snapshots;
-mod versions;
 
 pub use observer::{Observer, StepProgress, StopRequests, unless_stopped};

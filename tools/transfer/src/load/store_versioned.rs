@@ -15,6 +15,7 @@ use ramkeep_client::{Client, Error, NewObject, NewValue, Object, RestoredObject,
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
+use ramkeep_snapshot::restore::MasterVersions;
 use ramkeep_snapshot::shell::StagingName;
 use ramkeep_wire::plural;
 
@@ -25,8 +26,8 @@ use super::rows::Rows;
 use super::{LoadTotals, TotalsWarning};
 use crate::StepProgress;
 use crate::cluster_clock::ClusterClock;
+use crate::cluster_host::ClusterHost;
 use crate::collections::Collections;
-use crate::versions::MasterVersions;
 
 /// The outcome of restoring a large collection.
 enum RestoredCollection {
@@ -291,7 +292,8 @@ pub(super) async fn reserve_versions(
 ) -> Result<(), Failure> {
     let coordinators = CoordinatorClient::of(connect)?;
     coordinators.status().await?;
-    let masters = MasterVersions { client, coordinators: &coordinators, handle: table };
+    let host = ClusterHost { client, coordinators: &coordinators, handle: table };
+    let masters = MasterVersions(&host);
     let scratch = StagingName::new(getrandom::u32()?, 0, table.name()).to_string();
     let highest = masters.of_cluster(&scratch).await?;
     masters.reserve_above(highest, &[table.id()].into()).await?;

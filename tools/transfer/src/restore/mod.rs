@@ -8,7 +8,7 @@
 //!  step                                     `orders` is   after a failure
 //!  choose the snapshot, verify its files    table 4       nothing has changed
 //!  check the memory, make staging table 9   table 4       9 is dropped
-//!  indexes, objects, versions               table 4       9 is dropped
+//!  versions, indexes, objects               table 4       9 is dropped
 //!  wait for the backups' disks              table 4       9 is dropped
 //!  the saved quota, the grants of table 4   table 4       9 is dropped
 //!  rename 9, drop 4                         table 9       the coordinators finish what they decided
@@ -26,32 +26,36 @@
 mod capacity;
 mod choice;
 mod disks;
+mod filling;
 mod fronts;
 mod indexes;
 mod objects;
 mod rights;
 mod staging;
-mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 
 use ramkeep_client::{Client, Error, TableId};
 use ramkeep_command_runtime::connect::operation_failed;
+use ramkeep_command_runtime::dropping::refusal_to_drop;
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
+use ramkeep_snapshot::restore::TableHistory;
 use ramkeep_snapshot::shell::{
     Contents, Error as SnapshotError, Label, Location, Manifest, SavedTable, choose, is_staging,
 };
 use ramkeep_wire::ClusterId;
+use ramkeep_wire::coordinator::MappedTable;
 use ramkeep_wire::limits::is_table_name;
 
-use self::capacity::MastersNeeded;
 use self::choice::Alternatives;
-use self::fronts::{RestoredCollections, is_front_table};
+use self::filling::{FilledTables, Filling};
+use self::fronts::is_front_table;
 pub use self::objects::RestoreTotals;
 use self::rights::{ClusterRights, GrantSource};
-use self::staging::{StagedTable, Staging};
+use self::staging::Staging;
+use crate::cluster_host::has_forced_drops;
 use crate::snapshots::{admit, failure};
 use crate::{Observer, unless_stopped};
 
@@ -65,7 +69,11 @@ pub struct RestoreOptions {
     pub new_name: Option<String>,
     /// Whether to drop the tables that have the same names.
     pub replace: bool,
-    /// Whether tables get their saved grants, even where the cluster has present ones for them.
+    /// Whether to drop them even while tablets are down, which may tear transactions.
+    pub accept_torn_transactions: bool,
+    /// Whether objects keep their saved versions, even where those may have named other values.
+    pub keep_versions: bool,
+    /// Whether tables get their saved grants, even in a cluster in use.
     pub saved_rights: bool,
     /// Whether to restore all grants and the blocked names, even in a cluster in use.
     pub cluster_rights: bool,
@@ -78,18 +86,19 @@ pub struct RestoredSnapshot {
     /// The names that the restored tables have in the cluster.
     pub names: Vec<String>,
     pub written: RestoreTotals,
-    /// Those of `names` that have the present grants of a table, and not the saved ones.
+    /// Those of `names` whose objects have a fresh version, and not their saved ones.
+    pub renumbered: Vec<String>,
+    /// Those of `names` that have the present grants, which may be none, and not the saved ones.
     pub with_present_rights: Vec<String>,
     /// Whether the grants on all tables are those of the snapshot.
     pub has_cluster_rights: bool,
 }
 
 /// Staging tables that lack only their names.
-struct FilledTables<'a> {
-    tables: Vec<StagedTable<'a>>,
-    written: RestoreTotals,
-    collections: RestoredCollections,
+struct ReadyTables<'a> {
+    filled: FilledTables<'a>,
     with_present_rights: Vec<String>,
+    has_cluster_rights: bool,
 }
 
 /// A table of the snapshot, and the name that it gets.
@@ -98,6 +107,13 @@ struct WantedTable<'a> {
     name: &'a str,
     /// Whether it is left out if the cluster has a table of that name.
     is_optional: bool,
+}
+
+impl WantedTable<'_> {
+    /// Whether it gets another name than it had.
+    fn is_copy(&self) -> bool {
+        self.name != self.saved.name
+    }
 }
 
 /// The cluster that is restored into.
@@ -127,74 +143,103 @@ impl RestoreOptions {
         alternatives.check_tables(&label, wanted.len())?;
         let target = TargetCluster::connect(connect, observer).await?;
         alternatives.check_cluster(&label, &manifest, &target, self.replace)?;
-        let existing = target.table_names().await?;
+        let existing = target.coordinators.tables().await?;
         let (kept, wanted): (Vec<_>, Vec<_>) = wanted
             .into_iter()
-            .partition(|table| table.is_optional && existing.contains(table.name));
-        if !self.replace {
-            check_free(&wanted, &existing)?;
-        }
+            .partition(|table| table.is_optional && holder_of(table, &existing).is_some());
+        self.check_names(&target, &wanted, &existing)?;
         let contents = read(&target, &location, &manifest, &wanted).await?;
         alternatives.check_objects(&label, contents.usage().objects)?;
-        let cluster_rights = self.cluster_rights(&target, &manifest, &existing).await?;
-        let has_cluster_rights = cluster_rights == ClusterRights::All;
-        let grants = self.grant_source(has_cluster_rights, target.has_taken(&manifest));
         // Nothing has changed so far, so until here a signal may simply end the process.
         let mut stops = observer.stop_requests()?;
-        let staging = Staging::new(&target, &wanted)?;
-        let fill = async {
+        let is_own_snapshot = target.has_taken(&manifest);
+        let staging = Staging::new(&target, &wanted, &existing)?;
+        let prepare = async {
             // This comes first, because the leftovers may hold the memory that is needed.
-            staging.drop_leftovers(&existing).await?;
-            let masters = capacity::check(&target, contents.usage()).await?;
-            rights::restore_for_cluster(&target, &manifest, cluster_rights).await?;
-            fill_tables(&target, &staging, &contents, masters, grants).await
+            staging.drop_leftovers().await?;
+            let filling = Filling {
+                options: self,
+                target: &target,
+                staging: &staging,
+                contents: &contents,
+                before: &existing,
+                masters: capacity::check(&target, contents.usage()).await?,
+                is_own_snapshot,
+            };
+            self.prepare(&filling, &manifest).await
         };
-        let filled = match unless_stopped(&mut stops, fill).await {
-            Ok(filled) => filled,
+        let ready = match unless_stopped(&mut stops, prepare).await {
+            Ok(ready) => ready,
             Err(failure) => {
                 let failure = failure.because("no table is restored");
                 return Err(staging.abandon(failure, &mut stops).await);
             }
         };
-        let FilledTables { tables, written, collections, mut with_present_rights } = filled;
+        let ReadyTables { filled, mut with_present_rights, has_cluster_rights } = ready;
+        let FilledTables { tables, written, collections, mut renumbered } = filled;
         // A request to stop is not heeded here: it could leave only some tables renamed.
-        let left_out = match staging.publish(tables, self.replace).await {
+        let left_out = match staging.publish(tables, self).await {
             Ok(left_out) => left_out,
             Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
         };
+        staging.keep_together(&left_out, is_own_snapshot).await;
         let mut names = Vec::from_iter(wanted.iter().map(|table| table.name.to_owned()));
         names.retain(|name| left_out.iter().all(|table| table.name != *name));
         with_present_rights.retain(|name| names.contains(name));
+        renumbered.retain(|name| names.contains(name));
         collections.register(&target).await;
         if has_cluster_rights {
-            let granted = rights::restore_for_kept(&target, kept.iter().chain(left_out)).await;
-            let what = "the tables are restored, but not the rights on the tables of the fronts";
-            granted.map_err(|failure| failure.within(what))?;
+            rights::restore_for_kept(&target, kept.iter().chain(left_out)).await?;
         }
         Ok(RestoredSnapshot {
             label,
             manifest,
             names,
             written,
+            renumbered,
             with_present_rights,
             has_cluster_rights,
         })
     }
 
-    /// Decides which rights beyond the restored tables are restored, in a cluster with these tables.
+    /// Makes the staging tables, and returns when they lack only their names.
+    async fn prepare<'a>(
+        &self,
+        filling: &Filling<'_, 'a>,
+        manifest: &Manifest,
+    ) -> Result<ReadyTables<'a>, Failure> {
+        let target = filling.target;
+        let empty = filling.create().await?;
+        let is_in_use = filling.is_own_snapshot || has_had_user_tables(&empty.history);
+        let cluster_rights = self.cluster_rights(target, manifest, is_in_use).await?;
+        rights::restore_for_cluster(target, manifest, cluster_rights).await?;
+        let filled = filling.fill(empty).await?;
+        // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
+        rights::restore_limits(target, &filled.tables).await?;
+        let grants = if self.saved_rights || self.cluster_rights || !is_in_use {
+            GrantSource::Snapshot
+        } else if filling.is_own_snapshot {
+            GrantSource::ReplacedOrOriginal
+        } else {
+            // A table of another cluster has nothing to do with the saved one of the same name.
+            GrantSource::Replaced
+        };
+        // Last, so that a right that was revoked while the restore ran stays revoked.
+        let with_present_rights = rights::restore_grants(target, &filled.tables, grants).await?;
+        let has_cluster_rights = cluster_rights == ClusterRights::All;
+        Ok(ReadyTables { filled, with_present_rights, has_cluster_rights })
+    }
+
+    /// Decides which rights beyond the restored tables are restored.
     async fn cluster_rights(
         &self,
         target: &TargetCluster<'_>,
         manifest: &Manifest,
-        existing: &BTreeSet<String>,
+        is_in_use: bool,
     ) -> Result<ClusterRights, Failure> {
-        // The snapshot's own cluster is in use if fronts have tables there.
-        let is_empty = existing
-            .iter()
-            .all(|name| is_staging(name) || (!target.has_taken(manifest) && is_front_table(name)));
         Ok(if self.cluster_rights {
             ClusterRights::All
-        } else if !is_empty || !self.tables.is_empty() {
+        } else if is_in_use || !self.tables.is_empty() {
             ClusterRights::Nothing
         } else if rights::would_widen(target, manifest).await? {
             ClusterRights::BlockedNames
@@ -203,15 +248,21 @@ impl RestoreOptions {
         })
     }
 
-    fn grant_source(&self, has_cluster_rights: bool, is_own_snapshot: bool) -> GrantSource {
-        if self.saved_rights || has_cluster_rights {
-            GrantSource::Snapshot
-        } else if !is_own_snapshot {
-            // A table of another cluster has nothing to do with the saved one of the same name.
-            GrantSource::Replaced
-        } else {
-            GrantSource::ReplacedOrOriginal
+    /// Fails if a table has a wanted name, and may not be replaced.
+    fn check_names(
+        &self,
+        target: &TargetCluster<'_>,
+        wanted: &[WantedTable<'_>],
+        existing: &[MappedTable],
+    ) -> Result<(), Failure> {
+        let mut holders = wanted.iter().filter_map(|table| holder_of(table, existing));
+        if !self.replace {
+            return check_free(holders);
         }
+        if self.accept_torn_transactions || !has_forced_drops(&target.coordinators) {
+            return Ok(());
+        }
+        holders.find_map(refusal_to_drop).map_or(Ok(()), Err)
     }
 
     fn check_new_name(&self) -> Result<(), Failure> {
@@ -271,10 +322,6 @@ impl<'a> TargetCluster<'a> {
         manifest.cluster.0 == self.cluster.0
     }
 
-    async fn table_names(&self) -> Result<BTreeSet<String>, Failure> {
-        Ok(self.table_ids().await?.into_keys().collect())
-    }
-
     async fn table_ids(&self) -> Result<BTreeMap<String, TableId>, Failure> {
         let tables = self.coordinators.tables().await?;
         Ok(tables.into_iter().map(|table| (table.name, table.table)).collect())
@@ -295,29 +342,17 @@ impl<'a> TargetCluster<'a> {
     }
 }
 
-/// Makes the staging tables, and returns when they lack only their names.
-async fn fill_tables<'a>(
-    target: &TargetCluster<'_>,
-    staging: &Staging<'a>,
-    contents: &Contents<'_>,
-    masters: MastersNeeded,
-    grants: GrantSource,
-) -> Result<FilledTables<'a>, Failure> {
-    let tables = staging.create(masters).await?;
-    indexes::restore(target, &tables).await?;
-    let mut collections = RestoredCollections::new(&tables);
-    let written = objects::write(target, contents, &tables, &mut collections).await?;
-    let scratch = staging.scratch_name();
-    versions::reserve_and_sync(target, &tables, contents.safe_version(), &scratch).await?;
-    // After the objects, so that no quota refuses them and no policy evicts them meanwhile.
-    rights::restore_limits(target, &tables).await?;
-    // Last, so that a right that was revoked while the restore ran stays revoked.
-    let with_present_rights = rights::restore_grants(target, &tables, grants).await?;
-    Ok(FilledTables { tables, written, collections, with_present_rights })
+/// Fronts make their own tables as soon as a new cluster runs, and a killed restore leaves its tables.
+fn has_had_user_tables(history: &TableHistory) -> bool {
+    history.is_in_use(|name| is_staging(name) || is_front_table(name))
 }
 
-fn check_free(wanted: &[WantedTable<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {
-    let mut taken = wanted.iter().filter(|table| existing.contains(table.name));
+/// The table among `existing` that has the name which `wanted` gets.
+fn holder_of<'m>(wanted: &WantedTable<'_>, existing: &'m [MappedTable]) -> Option<&'m MappedTable> {
+    existing.iter().find(|table| table.name == wanted.name)
+}
+
+fn check_free<'m>(mut taken: impl Iterator<Item = &'m MappedTable>) -> Result<(), Failure> {
     let Some(first) = taken.next() else {
         return Ok(());
     };

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
-use ramkeep_client::{Error, NewValue, RestoredObject};
+use ramkeep_client::{Error, NewValue, RestoredObject, Version};
 use ramkeep_command_runtime::Failure;
+use ramkeep_snapshot::restore::VersionPlan;
 use ramkeep_snapshot::shell::{Contents, SavedObject};
 
 use super::TargetCluster;
@@ -34,6 +35,7 @@ pub(super) async fn write(
     target: &TargetCluster<'_>,
     contents: &Contents<'_>,
     tables: &[StagedTable<'_>],
+    versions: &VersionPlan<'_>,
     collections: &mut RestoredCollections,
 ) -> Result<RestoreTotals, Failure> {
     let step = target.observer.counted_step("restoring");
@@ -67,7 +69,9 @@ pub(super) async fn write(
                 ahead.push_front((table, unsent));
             }
             if !objects.is_empty() {
-                pipeline.begin(size, write_batch(tables[&table], objects));
+                let staged = tables[&table];
+                let fresh = versions.fresh_version_of(staged.table.id());
+                pipeline.begin(size, write_batch(staged, objects, fresh));
             }
         }
         tokio::select! {
@@ -100,8 +104,9 @@ struct WrittenObjects<'a> {
 async fn write_batch<'a>(
     staged: &'a StagedTable<'_>,
     objects: Vec<SavedObject>,
+    fresh: Option<Version>,
 ) -> WrittenObjects<'a> {
-    let items = Vec::from_iter(objects.iter().map(|saved| (&saved.key, restored(saved))));
+    let items = Vec::from_iter(objects.iter().map(|saved| (&saved.key, restored(saved, fresh))));
     let results = staged.table.multi_restore(&items).await;
     let result = results.into_iter().try_for_each(|result| result.map(drop));
     WrittenObjects { name: staged.wanted.name, objects, result }
@@ -111,11 +116,12 @@ fn deadline(saved: &SavedObject) -> Option<SystemTime> {
     saved.expiry.map(|expiry| SystemTime::UNIX_EPOCH + Duration::from_micros(expiry.0))
 }
 
-fn restored(saved: &SavedObject) -> RestoredObject<'_> {
+/// The object to write. It has the `fresh` version if there is one, and else its saved one.
+fn restored(saved: &SavedObject, fresh: Option<Version>) -> RestoredObject<'_> {
     let value = match saved.value[..].try_into() {
         Ok(number) if saved.counter => NewValue::Counter(i64::from_le_bytes(number)),
         _ => NewValue::Bytes(&saved.value),
     };
-    let object = RestoredObject::new(value, saved.version).first_of_its_key();
+    let object = RestoredObject::new(value, fresh.unwrap_or(saved.version)).first_of_its_key();
     deadline(saved).map_or(object, |deadline| object.expiring_at(deadline))
 }

@@ -1,8 +1,8 @@
 //! Restores grants, quotas and blocked names.
 //!
 //! # Invariants
-//! 1. A right that the cluster has revoked comes back only if the operator asks for the saved rights,
-//!    or if the table is gone, and its present rights with it.
+//! 1. In a cluster that is in use, saved grants and blocks return only if the operator asks for them
+//!    (rule `restore-revives-no-right`).
 //! 2. A quota is set after the objects are written, so it never refuses them.
 //! 3. No name is unblocked, and no server that runs is blocked.
 
@@ -33,10 +33,10 @@ pub(super) enum ClusterRights {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GrantSource {
     Snapshot,
-    /// The table that is replaced, else the snapshot.
+    /// The table that is replaced. Without one, there are no grants.
     Replaced,
-    /// The table that is replaced, else the one that was saved, else the snapshot. This keeps a copy
-    /// made with `--as` from those who may no longer read the original.
+    /// The table that is replaced, else the one that was saved. So those who may use the original may
+    /// use a copy made with `--as`. Without either, there are no grants.
     ReplacedOrOriginal,
 }
 
@@ -92,18 +92,21 @@ pub(super) async fn restore_grants(
         let mut differences = Vec::new();
         for StagedTable { wanted, table } in tables {
             let WantedTable { saved, name, .. } = **wanted;
-            let model = match source {
+            let grants_of = |name: &str| ids.get(name).map(|id| grants_on(&access, Some(*id)));
+            let present = match source {
                 GrantSource::Snapshot => None,
-                GrantSource::Replaced => ids.get(name),
-                GrantSource::ReplacedOrOriginal => ids.get(name).or(ids.get(&saved.name)),
+                GrantSource::Replaced => Some(grants_of(name).unwrap_or_default()),
+                GrantSource::ReplacedOrOriginal => {
+                    Some(grants_of(name).or_else(|| grants_of(&saved.name)).unwrap_or_default())
+                }
             };
-            let present = model.map(|model| grants_on(&access, Some(*model)));
             let grants = present.as_ref().unwrap_or(&saved.grants);
             let to_make = changes(&access, Some(table.id()), grants);
             needed.extend(to_make.into_iter().map(|change| (name, change)));
-            if let Some(model) = model {
+            if present.is_some() {
                 with_present.push(name.to_owned());
-                let to_saved = changes(&access, Some(*model), &saved.grants);
+                // Only the last round is reported, in which the table has the present grants.
+                let to_saved = changes(&access, Some(table.id()), &saved.grants);
                 let scope = format!("table {name}");
                 differences.extend(to_saved.iter().map(|change| difference(change, &scope)));
             }
@@ -126,12 +129,16 @@ pub(super) async fn restore_for_kept<'a>(
     target: &TargetCluster<'_>,
     kept: impl IntoIterator<Item = &'a WantedTable<'a>>,
 ) -> Result<(), Failure> {
-    for wanted in kept {
+    let restore = async |wanted: &'a WantedTable<'a>| {
         let table =
             target.explain(wanted.name, target.client.open_table(wanted.name).await).await?;
         let tables = [StagedTable { wanted, table }];
         restore_limits(target, &tables).await?;
-        restore_grants(target, &tables, GrantSource::Snapshot).await?;
+        restore_grants(target, &tables, GrantSource::Snapshot).await
+    };
+    let what = "the tables are restored, but not the rights on the tables of the fronts";
+    for wanted in kept {
+        restore(wanted).await.map_err(|failure| failure.within(what))?;
     }
     Ok(())
 }
