@@ -7,6 +7,7 @@
 //! # Limits
 //! - Simulated transactions use no deadlines or quotas. Transactions and fronts are not checked
 //!   after an accepted loss, except a power loss.
+//! - Seeds with restores do not check that single keys are linearizable, because versions jump there.
 //! - Links have no slow start, packet headers or random loss. A partial cut meets no other fault of
 //!   servers or coordinators, and no older release. A kill is noticed even across a cut.
 //! - Seeds with more than k losses do not damage certificates, or bring back old pages of the same

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use planted::Mutant;
 use sim::check::redis::RedisCounts;
+use sim::check::restores::RestoreCounts;
 use sim::check::waits::WaitCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Fault, VictimRole};
@@ -49,6 +50,9 @@ struct Arguments {
     /// In each seed operators take snapshots.
     #[arg(long)]
     snapshots: bool,
+    /// In each seed an operator drops and restores tables, while clients use them.
+    #[arg(long)]
+    restores: bool,
     /// In each seed an operator moves tablets, adds and drains servers, and balances.
     #[arg(long)]
     moves: bool,
@@ -239,6 +243,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         liar: arguments.liar,
         mixed: arguments.mixed,
         snapshots: arguments.snapshots,
+        restores: arguments.restores,
         transactions: arguments.transactions,
         moves: arguments.moves || arguments.uneven,
         fronts: arguments.fronts,
@@ -292,6 +297,7 @@ struct Totals {
     layouts: [usize; 2],
     /// The attempts of transactions with changes: committed, aborted, and with an unknown outcome.
     attempts: [u64; 3],
+    restores: RestoreCounts,
     redis: RedisCounts,
     power: PowerCounts,
     standbys: StandbyCounts,
@@ -328,6 +334,7 @@ impl Totals {
         self.attempts = [0, 1, 2].map(|at| self.attempts[at] + report.attempts[at]);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
+        self.restores.add(report.restores);
         self.redis.add(&report.redis);
         self.power.add(&report.power);
         self.standbys.add(&report.standbys);
@@ -421,6 +428,9 @@ impl Totals {
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         let [committed, aborted, unknown] = self.attempts;
         println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
+        if self.restores != RestoreCounts::default() {
+            println!("restores: {}", self.restores);
+        }
         if self.redis.sent > 0 {
             println!("fronts: {}", self.redis);
         }

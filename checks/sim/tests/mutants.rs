@@ -62,6 +62,7 @@ fn options(seed: u64, switches: &[String]) -> Options {
             "moves" => options.moves = true,
             "standbys" => options.standbys = true,
             "power" => options.power = true,
+            "restores" => options.restores = true,
             "snapshots" => options.snapshots = true,
             "transactions" => options.transactions = true,
             "waits" => options.waits = true,

@@ -103,6 +103,16 @@ fn snapshots_under_faults_show_one_instant() {
 }
 
 #[test]
+fn restores_beside_transactions_recoveries_and_moves_repeat_no_version() {
+    let mut counts = sim::check::restores::RestoreCounts::default();
+    for seed in 0..SEEDS / 2 {
+        counts
+            .add(run_clean(Options { restores: true, moves: true, ..Options::of(seed) }).restores);
+    }
+    assert!(counts.kept > 0 && counts.renumbered > 0 && counts.commits > 0, "{counts}");
+}
+
+#[test]
 fn power_failures_cost_only_the_tails_of_logs() {
     let tails = |seed| run_clean(Options { power: true, ..Options::of(seed) }).power.tails;
     // Not every run loses a tail, so more seeds follow until one has.

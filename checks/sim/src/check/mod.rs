@@ -11,6 +11,7 @@ pub mod log_end;
 mod model;
 pub(crate) mod progress;
 pub mod redis;
+pub mod restores;
 pub mod serial;
 pub mod stock;
 mod sums;

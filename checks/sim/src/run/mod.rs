@@ -13,6 +13,7 @@ mod operator;
 mod power;
 mod quiet;
 mod rescue;
+mod restores;
 mod room;
 mod setup;
 mod snapshots;
@@ -30,6 +31,7 @@ pub use self::power::PowerCounts;
 use self::power::PowerPlan;
 pub use self::rescue::RescueCounts;
 use self::rescue::RunRescue;
+use self::restores::RunRestores;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
 use self::snapshots::RunSnapshots;
 use self::standbys::RunStandbys;
@@ -45,6 +47,7 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::check::redis::RedisCounts;
+use crate::check::restores::RestoreCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
 use crate::faults::{self, CutOutcome, Fault, Faults, SickOutcome, Sickness, Upgrade, VictimRole};
 use crate::rng::Rng;
@@ -74,6 +77,8 @@ pub struct Options {
     pub mixed: bool,
     /// Operators take snapshots, whatever the seed says.
     pub snapshots: bool,
+    /// An operator drops and restores tables that clients use.
+    pub restores: bool,
     /// An operator moves tablets, whatever the seed says.
     pub moves: bool,
     /// Clients run transactions, whatever the seed says.
@@ -119,6 +124,7 @@ impl Options {
             liar: false,
             mixed: false,
             snapshots: false,
+            restores: false,
             moves: false,
             transactions: false,
             fronts: false,
@@ -191,6 +197,8 @@ pub struct RunReport {
     pub raised: Option<bool>,
     /// The snapshots that were completed and checked, and those that failed.
     pub snapshots: (usize, usize),
+    /// What the restores did.
+    pub restores: RestoreCounts,
     /// Of the last moves, those that were committed and those that were aborted.
     pub moves: (usize, usize),
     /// How the layout has come to rest, if the cluster balances in the end.
@@ -255,6 +263,7 @@ struct Run {
     clients: Vec<usize>,
     admins: Vec<usize>,
     snapshots: RunSnapshots,
+    restores: Option<RunRestores>,
     moves: Option<RunMoves>,
     layout: LayoutWatch,
     fronts: Option<RunFronts>,
@@ -384,6 +393,7 @@ impl Run {
         faults::end(&mut self.world);
         self.group_must_work();
         self.stop_snapshots();
+        self.stop_restores();
         self.stop_fronts();
         self.world.schedule(now + POLL, DriverStep::Health);
     }
@@ -417,6 +427,7 @@ impl Run {
         }
         self.check_group();
         self.check_snapshots();
+        self.check_restores();
         self.check_transactions();
         self.count_moves();
         self.report.too_full = self.too_full();
@@ -446,7 +457,8 @@ impl Run {
         }
         if self.power.is_some() {
             self.check_power();
-        } else {
+        } else if self.restores.is_none() {
+            // This check expects each overwrite to take the next version, but a restore makes all versions jump.
             self.check_linearizability();
         }
         self.check_fronts();

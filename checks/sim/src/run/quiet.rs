@@ -165,6 +165,7 @@ impl Run {
         }
         lacking.extend(self.group_problems());
         lacking.extend(self.pending_snapshots());
+        lacking.extend(self.pending_restores());
         lacking.extend(self.pending_moves());
         lacking.extend(self.pending_transactions());
         lacking.extend(self.pending_fronts());

@@ -160,6 +160,7 @@ impl Run {
             frames: FRAMES,
             admins: Vec::new(),
             snapshots: RunSnapshots::default(),
+            restores: None,
             moves: None,
             fronts: None,
             standbys: None,
@@ -193,6 +194,7 @@ impl Run {
         }
         self.plan_snapshots(options);
         self.plan_fronts(options, is_gentle);
+        self.plan_restores(options);
         self.step_moves();
     }
 

@@ -6,6 +6,7 @@ pub mod client;
 mod convert;
 mod expiring;
 pub mod redis;
+pub mod restores;
 mod scan;
 pub mod tables;
 pub mod teller;

@@ -15,7 +15,7 @@ use ramkeep_resp::commands::{self, Command};
 use ramkeep_resp::core::{CommandFault, FrontHost, JobAttempt};
 use ramkeep_resp::protocol::Reply;
 use ramkeep_rpc::outbound::OutboundId;
-use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
 use ramkeep_wire::limits::MAX_WAIT_TIME;
 use ramkeep_wire::{KeyHasher, Micros, ServerId, TableId, WallTime};
 
@@ -201,6 +201,12 @@ impl SimHost {
             Outcome::Answer(answer) => Ok(*answer),
             other => unreachable!("a request has got {other:?}"),
         }
+    }
+
+    /// The tables, with all that was decided before.
+    pub(crate) async fn tables(&self) -> Result<Vec<MappedTable>, Error> {
+        self.refresh_map(self.deadline()).await?;
+        Ok(self.state().session.tables().to_vec())
     }
 
     /// Waits for a map with all that was decided before.
