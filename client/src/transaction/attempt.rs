@@ -237,6 +237,21 @@ impl Attempt {
         Ok(())
     }
 
+    /// Notes that the caller has read a key through a typed view.
+    #[cfg(feature = "serde")]
+    pub(crate) fn mark_decoded(&mut self, table: TableId, key: &[u8]) {
+        if let Some(usage) = self.keys.get_mut(&(table, Bytes::copy_from_slice(key))) {
+            usage.is_decoded = true;
+        }
+    }
+
+    /// The object of a key as this attempt sees it, if the caller has read the key through a typed view.
+    #[cfg(feature = "serde")]
+    pub(crate) fn decoded_object(&mut self, table: TableId, key: &[u8]) -> Option<Object> {
+        let usage = self.keys.get_mut(&(table, Bytes::copy_from_slice(key)))?;
+        usage.is_decoded.then(|| usage.view()?.ok()?)?
+    }
+
     /// The stamp of a key that was read.
     #[must_use]
     pub fn stamp(&self, table: TableId, key: &[u8]) -> Option<Stamp> {

@@ -62,6 +62,9 @@ pub(super) struct KeyUse {
     /// Whether only the key's version is required. Such a key is never reserved, because that would
     /// delay a lock's renewal.
     pub(super) is_only_required: bool,
+    /// Whether the caller has read the key through a typed view.
+    #[cfg(feature = "serde")]
+    pub(super) is_decoded: bool,
     /// What is added to the stored counter. It comes before `pending`.
     pub(super) addition: Option<Addition>,
     pub(super) pending: Option<PendingChange>,

@@ -62,6 +62,7 @@ mod transactions;
 mod turnover;
 mod typed;
 mod unexpected_exits;
+mod unknown_fields;
 mod versions;
 mod waiting;
 mod watching;

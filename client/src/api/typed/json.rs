@@ -10,7 +10,7 @@ use crate::{Error, Object, Table, Transaction, Version};
 /// An error shows at most this many bytes of a key.
 const MAX_SHOWN_KEY: usize = 100;
 
-fn error_at(table: &str, key: &[u8], cause: &serde_json::Error) -> Error {
+pub(super) fn error_at(table: &str, key: &[u8], cause: &serde_json::Error) -> Error {
     let shown = String::from_utf8_lossy(&key[..key.len().min(MAX_SHOWN_KEY)]);
     let more = if key.len() > MAX_SHOWN_KEY { "..." } else { "" };
     Error::Json(format!("{cause} (table \"{table}\", key \"{}{more}\")", shown.escape_debug()))

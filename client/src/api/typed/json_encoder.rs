@@ -11,7 +11,7 @@ use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::ser::Formatter;
 
 /// The levels of arrays and objects that `serde_json` reads.
-const MAX_LEVELS: usize = 127;
+pub(super) const MAX_LEVELS: usize = 127;
 
 pub(super) fn to_vec(value: &(impl Serialize + ?Sized)) -> serde_json::Result<Vec<u8>> {
     let mut serializer =

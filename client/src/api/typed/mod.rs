@@ -2,6 +2,7 @@
 
 mod json;
 mod json_encoder;
+mod merge;
 mod streams;
 mod table;
 mod transaction;

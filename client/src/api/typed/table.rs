@@ -1,12 +1,13 @@
 //! The typed view of a table.
 
-use std::marker::PhantomData;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::json::{decode, encode};
+use super::json::{decode, encode, error_at};
+use super::merge::{Decoder, keep_unknown};
 use crate::{Error, NewObject, NewValue, Object, Reject, Table, Version};
 
 /// An [`Object`] whose value is decoded.
@@ -31,12 +32,14 @@ pub struct TypedObject<T> {
 /// or an infinity, or is nested more than 127 levels deep.
 pub struct TypedTable<T> {
     pub(super) table: Table,
-    values: PhantomData<fn(T) -> T>,
+    /// Set when the view or one of its clones first decodes a value. A transaction's write needs it to keep the
+    /// unknown fields of a value that was read, but must not demand that `T` can be decoded.
+    decoder: Arc<OnceLock<Decoder<T>>>,
 }
 
 impl<T> Clone for TypedTable<T> {
     fn clone(&self) -> Self {
-        self.table.typed()
+        Self { table: self.table.clone(), decoder: self.decoder.clone() }
     }
 }
 
@@ -50,7 +53,7 @@ impl Table {
     /// A view that reads and writes values of the type `T`.
     #[must_use]
     pub fn typed<T>(&self) -> TypedTable<T> {
-        TypedTable { table: self.clone(), values: PhantomData }
+        TypedTable { table: self.clone(), decoder: Arc::default() }
     }
 }
 
@@ -94,6 +97,7 @@ impl<T: DeserializeOwned> TypedTable<T> {
     }
 
     pub(super) fn decode(&self, key: &[u8], object: &Object) -> Result<TypedObject<T>, Error> {
+        self.decoder.get_or_init(|| |bytes| serde_json::from_slice(bytes));
         let value = decode(self.table.name(), key, object)?;
         Ok(TypedObject { value, version: object.version, ttl: object.ttl })
     }
@@ -159,6 +163,14 @@ impl<T: Serialize> TypedTable<T> {
 
     /// As [`Table::update`]. The object keeps its time to live. If the stored value cannot be decoded, the
     /// call fails and changes nothing.
+    ///
+    /// The update keeps the stored fields that `T` does not know, at any depth, and the exact text of the values
+    /// that `change` leaves alone. An unknown field goes only with the object that contains it. To replace the
+    /// whole value, use [`Self::write`] or [`Self::put`].
+    ///
+    /// In an array, an element keeps its unknown fields if it is unchanged, or has kept a field that tells it
+    /// from the other elements, such as an id. It also keeps them if it has kept its place, unless all of its
+    /// several fields have changed. Any other element counts as new.
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -169,8 +181,8 @@ impl<T: Serialize> TypedTable<T> {
     {
         let key = key.as_ref();
         let mut change_bytes = |old: Option<&Object>| {
-            let old = self.decode_found(key, old)?.map(|old| old.value);
-            change(old).map(|new| self.encode(key, &new)).transpose()
+            let value = self.decode_found(key, old)?.map(|old| old.value);
+            change(value).map(|new| self.encode_over(key, old, &new)).transpose()
         };
         let mut failure = None;
         let updating = self
@@ -182,5 +194,20 @@ impl<T: Serialize> TypedTable<T> {
 
     pub(super) fn encode(&self, key: &[u8], value: &T) -> Result<Vec<u8>, Error> {
         encode(self.table.name(), key, value)
+    }
+
+    /// Encodes a value with the unknown fields of `old`, which this view has decoded.
+    pub(super) fn encode_over(
+        &self,
+        key: &[u8],
+        old: Option<&Object>,
+        value: &T,
+    ) -> Result<Vec<u8>, Error> {
+        let new = self.encode(key, value)?;
+        match old.filter(|old| !old.is_counter).zip(self.decoder.get()) {
+            Some((old, decoder)) => keep_unknown(&old.value, new, *decoder)
+                .map_err(|cause| error_at(self.table.name(), key, &cause)),
+            None => Ok(new),
+        }
     }
 }

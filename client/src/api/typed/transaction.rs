@@ -10,6 +10,10 @@ use crate::{Error, NewValue, Transaction};
 
 /// The reads and changes of a [`Transaction`] in one [`TypedTable`]. If a write returns an error, the
 /// transaction continues without that write.
+///
+/// If the transaction has read a key through the same view or a clone of it, a write of that key keeps the
+/// fields that `T` does not know, as [`TypedTable::update`] does. To replace the whole value, remove the key
+/// first.
 #[derive(Debug)]
 pub struct TypedTransaction<'a, T> {
     transaction: &'a mut Transaction,
@@ -28,13 +32,20 @@ impl<T> TypedTransaction<'_, T> {
     pub fn remove(&mut self, key: impl AsRef<[u8]>) {
         self.transaction.remove(&self.view.table, key);
     }
+
+    /// Notes that the caller has read a key as a `T`.
+    fn mark_decoded(&mut self, key: &[u8]) {
+        self.transaction.runner.attempt.mark_decoded(self.view.table.id(), key);
+    }
 }
 
 impl<T: DeserializeOwned> TypedTransaction<'_, T> {
     /// As [`Transaction::read`].
     pub async fn read(&mut self, key: impl AsRef<[u8]>) -> Result<Option<TypedObject<T>>, Error> {
         let key = key.as_ref();
-        self.view.decode_found(key, self.transaction.read(&self.view.table, key).await?.as_ref())
+        let found = self.transaction.read(&self.view.table, key).await?;
+        self.mark_decoded(key);
+        self.view.decode_found(key, found.as_ref())
     }
 
     /// As [`Transaction::multi_read`].
@@ -42,14 +53,16 @@ impl<T: DeserializeOwned> TypedTransaction<'_, T> {
         &mut self,
         keys: &[impl AsRef<[u8]>],
     ) -> Result<Vec<Option<TypedObject<T>>>, Error> {
-        self.view.decode_each(keys, &self.transaction.multi_read(&self.view.table, keys).await?)
+        let found = self.transaction.multi_read(&self.view.table, keys).await?;
+        keys.iter().for_each(|key| self.mark_decoded(key.as_ref()));
+        self.view.decode_each(keys, &found)
     }
 }
 
 impl<T: Serialize> TypedTransaction<'_, T> {
     /// As [`Transaction::write`]. The new object does not expire.
     pub fn write(&mut self, key: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
-        let bytes = self.view.encode(key.as_ref(), value)?;
+        let bytes = self.encode(key.as_ref(), value)?;
         self.transaction.write(&self.view.table, key, bytes);
         Ok(())
     }
@@ -61,20 +74,20 @@ impl<T: Serialize> TypedTransaction<'_, T> {
         value: &T,
         ttl: Duration,
     ) -> Result<(), Error> {
-        let bytes = self.view.encode(key.as_ref(), value)?;
+        let bytes = self.encode(key.as_ref(), value)?;
         self.transaction.write_for(&self.view.table, key, bytes, ttl);
         Ok(())
     }
 
     /// As [`Transaction::put_keeping_ttl`].
     pub fn put_keeping_ttl(&mut self, key: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
-        let bytes = self.view.encode(key.as_ref(), value)?;
+        let bytes = self.encode(key.as_ref(), value)?;
         self.transaction.put_keeping_ttl(&self.view.table, key, NewValue::Bytes(&bytes));
         Ok(())
     }
 
-    /// Replaces a value with the result of `change`, and keeps its time to live. If `change` returns `None`,
-    /// nothing changes, and the call returns false.
+    /// Replaces a value with the result of `change`, and keeps its time to live and the fields that `T` does
+    /// not know. If `change` returns `None`, nothing changes, and the call returns false.
     ///
     /// # Errors
     /// As [`Self::read`] and [`Self::put_keeping_ttl`]. [`Error::IsACounter`] if `change` returns a value for a
@@ -89,11 +102,17 @@ impl<T: Serialize> TypedTransaction<'_, T> {
     {
         let key = key.as_ref();
         let found = self.transaction.read(&self.view.table, key).await?;
+        self.mark_decoded(key);
         let old = self.view.decode_found(key, found.as_ref())?;
         let Some(new) = change(old.map(|old| old.value)) else { return Ok(false) };
         if found.is_some_and(|found| found.is_counter) {
             return Err(Error::IsACounter);
         }
         self.put_keeping_ttl(key, &new).map(|()| true)
+    }
+
+    fn encode(&mut self, key: &[u8], value: &T) -> Result<Vec<u8>, Error> {
+        let old = self.transaction.runner.attempt.decoded_object(self.view.table.id(), key);
+        self.view.encode_over(key, old.as_ref(), value)
     }
 }
