@@ -198,6 +198,28 @@ pub enum Error {
         /// The counter's key.
         key: Bytes,
     },
+    /// [`Error::NotACounter`] for an add or an increment of a transaction, which may have many keys.
+    #[error(
+        "not a counter: the value of {} must be a counter or a plain integer such as 5 or -12; \
+         overwrite or remove it first",
+        quoted(.key)
+    )]
+    #[non_exhaustive]
+    NotACounterAt {
+        /// The [id](crate::Table::id) of the key's table.
+        table: TableId,
+        /// The key whose value is no counter.
+        key: Bytes,
+    },
+    /// [`Error::Overflow`] for an add or an increment of a transaction, which may have many keys.
+    #[error("the counter {} would not fit in 64 bits; nothing was changed", quoted(.key))]
+    #[non_exhaustive]
+    OverflowAt {
+        /// The [id](crate::Table::id) of the counter's table.
+        table: TableId,
+        /// The counter's key.
+        key: Bytes,
+    },
 }
 
 /// Whether this item ends a watch, a scan or a range. A permanent error would otherwise repeat without a
@@ -251,10 +273,11 @@ impl Error {
 
     /// The error of an addition to a key that has failed with `status`.
     pub(crate) fn of_addition(status: Status, table: TableId, key: &[u8]) -> Self {
+        let key = Bytes::copy_from_slice(key);
         match status {
-            Status::NotACounter => Self::NotACounter,
-            Status::Overflow => Self::Overflow,
-            _ => Self::OutOfBounds { table, key: Bytes::copy_from_slice(key) },
+            Status::NotACounter => Self::NotACounterAt { table, key },
+            Status::Overflow => Self::OverflowAt { table, key },
+            _ => Self::OutOfBounds { table, key },
         }
     }
 

@@ -10,7 +10,7 @@ use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::commit::Commit;
 use ramkeep_wire::data::{Attributes, Item, Op, ReadDates, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::transaction::{UNSYNCED_VOTE, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{Prepare, UNSYNCED_VOTE, Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, Version};
 
 use crate::encoded::{EncodedOperation, bare_item};
@@ -301,9 +301,14 @@ pub(crate) fn result_of(
         Status::OutOfMemory => Ok(Err(Error::OutOfMemory)),
         Status::NotEnoughBackups => Ok(Err(Error::NotEnoughBackups)),
         Status::TooLarge => Ok(Err(Error::TooLarge)),
+        Status::NotACounter | Status::Overflow if is_add_of_transaction(op, request) => {
+            failed_addition(request, item).map(Err).ok_or("the sum of no counter")
+        }
         Status::NotACounter => Ok(Err(Error::NotACounter)),
         Status::Overflow => Ok(Err(Error::Overflow)),
-        Status::OutOfBounds => out_of_bounds(request, item).map(Err).ok_or("bounds of no counter"),
+        Status::OutOfBounds => {
+            failed_addition(request, item).map(Err).ok_or("bounds of no counter")
+        }
         Status::Crowded => Ok(Err(Error::Crowded)),
         Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
         Status::BelowRemoval => Ok(Err(Error::BelowRemoval { removed: item.version })),
@@ -320,9 +325,17 @@ pub(crate) fn result_of(
     }
 }
 
-/// The error that names the counter whose bounds have failed `request`.
+/// Whether a sum that has failed `request` belongs to an add of a transaction. A prepare of any other change
+/// can overflow too, in its version. A master declines a one-phase commit whose version could overflow.
 #[cold]
-fn out_of_bounds(request: &[u8], answer: &ResponseItem<'_>) -> Option<Error> {
+fn is_add_of_transaction(op: Op, request: &[u8]) -> bool {
+    let prepare = || Prepare::read(Item::read(&mut Reader(request)).ok()?.value);
+    op == Op::Commit || (op == Op::Prepare && prepare().is_some_and(|prepare| prepare.is_add))
+}
+
+/// The error that names the counter whose sum has failed `request`.
+#[cold]
+fn failed_addition(request: &[u8], answer: &ResponseItem<'_>) -> Option<Error> {
     let mut item = Item::read(&mut Reader(request)).ok()?;
     if item.op == Op::Commit {
         item = Commit::read(item.value)?.parts.get(answer.version.0 as usize)?.item;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_wire::TableId;
-use ramkeep_wire::data::Addition;
+use ramkeep_wire::data::{Addition, Status};
 
 use super::{Client, LockGuard, Table};
 use crate::error::Error;
@@ -207,7 +207,8 @@ impl Transaction {
     }
 
     /// Adds to a counter without reading it: the master computes the sum at the commit. The rules are those
-    /// of [`Table::increment`], and the commit returns any error.
+    /// of [`Table::increment`], and the commit returns any error: [`Error::NotACounterAt`] or
+    /// [`Error::OverflowAt`].
     ///
     /// Transactions that add to the same counter do not conflict if each has all its keys on one master.
     /// Transactions across masters lock the counter one at a time, so one may get [`Error::Conflict`].
@@ -254,7 +255,7 @@ impl Transaction {
     /// For a counter that many transactions change, use [`Transaction::add`].
     ///
     /// # Errors
-    /// As [`Transaction::read`], and [`Error::NotACounter`] and [`Error::Overflow`].
+    /// As [`Transaction::read`], and [`Error::NotACounterAt`] and [`Error::OverflowAt`].
     ///
     /// # Cancel safety
     /// Cancel safe: the transaction changes only when the call returns.
@@ -265,8 +266,10 @@ impl Transaction {
         delta: i64,
     ) -> Result<i64, Error> {
         let old = self.read(table, key.as_ref()).await?;
-        let old = old.as_ref().map_or(Some(0), Object::counter).ok_or(Error::NotACounter)?;
-        let sum = old.checked_add(delta).ok_or(Error::Overflow)?;
+        let failure = |status| Error::of_addition(status, table.id(), key.as_ref());
+        let old = old.as_ref().map_or(Some(0), Object::counter);
+        let old = old.ok_or_else(|| failure(Status::NotACounter))?;
+        let sum = old.checked_add(delta).ok_or_else(|| failure(Status::Overflow))?;
         self.put_keeping_ttl(table, key, NewValue::Counter(sum));
         Ok(sum)
     }

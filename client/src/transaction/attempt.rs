@@ -379,8 +379,10 @@ impl Attempt {
     /// Say that a request looks for its order, finds none, and takes the last ticket. Its duplicate does the
     /// same a moment later. The duplicate must run again and find the order, and not report "sold out".
     pub fn needs_validation_after(&mut self, ended: &Result<(), Error>) -> bool {
-        let is_of_add =
-            matches!(ended, Err(Error::OutOfBounds { .. } | Error::NotACounter | Error::Overflow));
+        let is_of_add = matches!(
+            ended,
+            Err(Error::OutOfBounds { .. } | Error::NotACounterAt { .. } | Error::OverflowAt { .. })
+        );
         planted::hook!(FAILED_ADD_TRUSTS_READS => let is_of_add = false);
         if is_of_add {
             self.discard_changes();

@@ -268,8 +268,17 @@ fn an_add_refuses_a_text_and_an_overflow_and_keeps_the_time_to_live() -> Result<
         table.write("text", "many")?;
         table.increment("highest", i64::MAX)?;
         table.write_for("brief", "5", HOUR)?;
-        assert_eq!(shop.commit(|tx| tx.add(table, "text", 1)), Err(Error::NotACounter));
-        assert_eq!(shop.commit(|tx| tx.add(table, "highest", 1)), Err(Error::Overflow));
+        let add_beside_others = |key| {
+            let refused = shop.commit(|tx| {
+                ["a", key, "z"].iter().for_each(|key| tx.add(table, key, 1));
+            });
+            refused.unwrap_err()
+        };
+        let text = add_beside_others("text");
+        assert!(text.to_string().starts_with(r#"not a counter: the value of "text""#), "{text}");
+        assert!(matches!(text, Error::NotACounterAt { table: id, .. } if id == table.id()));
+        let highest = add_beside_others("highest");
+        assert!(matches!(highest, Error::OverflowAt { key, .. } if key == "highest"));
         shop.commit(|tx| tx.add(table, "brief", 1))?;
         assert_eq!(table.increment_within("brief", 1, 0..)?, 7);
         let ttl = table.read("brief")?.unwrap().ttl;

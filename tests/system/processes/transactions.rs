@@ -45,7 +45,8 @@ fn a_transaction_reads_its_own_changes_and_commits_them_in_all_tables() -> Resul
     tx.write(&other, "new", "text");
     assert!(tx.expire(&other, "new", HOUR)? && tx.persist(&other, "kept")?);
     assert!(!tx.expire(&one, "gone", HOUR)?);
-    assert_eq!(tx.increment(&other, "new", 1), Err(Error::NotACounter));
+    let refused = tx.increment(&other, "new", 1);
+    assert!(matches!(refused, Err(Error::NotACounterAt { key, .. }) if key == "new"));
     assert!(tx.read(&one, "n")?.unwrap().ttl.is_some());
     assert_eq!(other.read("new")?, None);
     tx.commit()?;
