@@ -73,6 +73,7 @@ mod driver;
 mod gathering;
 pub(crate) mod keeper;
 pub(crate) mod park;
+pub(crate) mod prefix_interest;
 mod required_lock;
 pub(crate) mod shard;
 pub(crate) mod shards;

@@ -5,9 +5,11 @@
 //! of tasks, and `release` wakes them once the mutex is free.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_rpc::platform::ProcessMark;
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
@@ -88,6 +90,8 @@ pub(crate) struct ShardState {
     pub(super) rhythm: CallRhythm,
     /// The number of concurrent calls that have begun since the last flush.
     pub(super) unsent_calls: usize,
+    /// The number of watches of each prefix, if this is the shard for watches.
+    pub(super) prefix_watches: BTreeMap<(TableId, Bytes), usize>,
     /// The client and all its tables were dropped.
     pub(super) stopping: bool,
     pub(super) location: DriverLocation,
@@ -219,6 +223,7 @@ impl Shard {
             window: PollWindow::SHORTEST,
             rhythm: CallRhythm::default(),
             unsent_calls: 0,
+            prefix_watches: BTreeMap::new(),
             stopping: false,
             location: DriverLocation::Runtime,
             liveness: DriverLiveness::Running,

@@ -114,7 +114,8 @@ impl<H: WaitingHost> WatchedPrefix<H> {
         let operation = &EncodedOperation::at_hash(Op::Follow, self.host.table(), first, value);
         match self.host.run(AnyOperation::Later { operation, pause }, deadline).await {
             Err(Error::OutOfMemory) => Err(Error::LimitReached(
-                "a master has no memory for another watched prefix; watch fewer and shorter ones"
+                "this client has its share of a master's memory for watched prefixes; watch fewer and \
+                 shorter ones"
                     .to_owned(),
             )),
             outcome => {

@@ -25,7 +25,7 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, Micros, TableId, WallTime};
 
 use crate::state::changes::{ChangeObserver, KeyChange};
-use crate::state::feeds::{FeedId, Feeds};
+use crate::state::feeds::{ConnectionShare, FeedId, Feeds};
 use crate::state::tablets::Tablets;
 
 /// Minimum interval between two scans of all waits.
@@ -73,6 +73,10 @@ pub(crate) struct WaitInbox {
     open: AtomicUsize,
     /// Number of transaction reads that are parked or in this queue.
     reads: AtomicUsize,
+    /// The memory of the connection's parked waits.
+    wait_share: ConnectionShare,
+    /// The memory of the feeds that the connection holds.
+    pub(crate) feed_share: Arc<ConnectionShare>,
     /// The last tick that ended one of the connection's waits as a heartbeat.
     beat: AtomicU64,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -91,6 +95,8 @@ impl WaitInbox {
             has_ended: AtomicBool::new(false),
             open: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
+            wait_share: ConnectionShare::default(),
+            feed_share: Arc::default(),
             beat: AtomicU64::new(0),
             wake: Box::new(wake),
         })
@@ -190,10 +196,11 @@ impl ParkedWaits {
     /// Parks a wait. Returns false if that would exceed a limit.
     pub(crate) fn park(&mut self, wait: OpenWait, inbox: &Arc<WaitInbox>) -> bool {
         let parked = ParkedWait { wait, inbox: Arc::downgrade(inbox), since: None };
-        let fits =
-            inbox.open.load(Relaxed) < MAX_WAITS && self.bytes + parked.bytes() <= self.max_bytes;
+        let fits = inbox.open.load(Relaxed) < MAX_WAITS
+            && inbox.wait_share.admits(parked.bytes(), self.max_bytes - self.bytes);
         if fits {
             inbox.open.fetch_add(1, Relaxed);
+            inbox.wait_share.add(parked.bytes());
             self.bytes += parked.bytes();
             self.next += 1;
             let OpenWait { table, hash, .. } = parked.wait;
@@ -208,9 +215,23 @@ impl ParkedWaits {
         fits
     }
 
+    /// Ends a connection's hold of a feed, and its waits for that feed.
+    pub(crate) fn release_feed(&mut self, table: TableId, prefix: &[u8], inbox: &Arc<WaitInbox>) {
+        let Some(feed) = self.feeds.release(table, prefix, &inbox.feed_share) else { return };
+        let place = WaitPlace::Feed(feed);
+        let own = self.all.extract_if((place, 0)..=(place, u64::MAX), |_, parked| {
+            parked.inbox.as_ptr() == Arc::as_ptr(inbox)
+        });
+        for (_, parked) in Vec::from_iter(own) {
+            self.hand_over(parked);
+        }
+        self.end_woken();
+    }
+
     fn hand_over(&mut self, parked: ParkedWait) {
         self.bytes -= parked.bytes();
         if let Some(inbox) = parked.inbox.upgrade() {
+            inbox.wait_share.subtract(parked.bytes());
             inbox.push(EndedWait::Change(parked.wait));
         }
     }

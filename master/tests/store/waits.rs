@@ -2,7 +2,7 @@
 
 use ramkeep_master::store::{MasterLease, Store, WallClock};
 use ramkeep_wire::data::{KeyWait, Op, Status};
-use ramkeep_wire::limits::{MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
+use ramkeep_wire::limits::{MAX_KEY, MAX_WAIT_TIME, MAX_WAITS, WAIT_HEARTBEAT};
 use ramkeep_wire::{Micros, Version};
 
 use crate::rig::{Connection, Reply, TABLE, ask, make_durable, store};
@@ -65,6 +65,18 @@ fn a_wait_beyond_the_limit_must_be_repeated() {
     let store = store(false, 4_096, 8);
     let mut watcher = waiting(&store, 0, MAX_WAITS + 1);
     assert_eq!(answers(&store, &mut watcher), [Reply::new(Status::RetryLater, 0, b"")]);
+}
+
+#[test]
+fn a_connection_leaves_memory_for_the_waits_of_others() {
+    let store = store(false, 4_096, 8);
+    let wait = KeyWait { seen: Version(0), queued_since: None }.to_bytes();
+    let is_parked = |connection: &mut Connection| {
+        connection.try_call(&store, ask(Op::Wait, &[0; MAX_KEY], &wait)).is_none()
+    };
+    let mut greedy = Connection::default();
+    while is_parked(&mut greedy) {}
+    assert!(is_parked(&mut Connection::default()));
 }
 
 planted::caught! {

@@ -116,6 +116,22 @@ fn a_watch_of_a_prefix_sees_an_eviction_and_ends_with_its_table() -> Result<(), 
 }
 
 #[test]
+fn the_last_dropped_watch_of_a_prefix_frees_its_memory() -> Result<(), Error> {
+    let (cluster, client, spread) = in_process()?;
+    let other = BlockingClient::connect(cluster.coordinators())?.with_deadline(WAIT_TIMEOUT);
+    let mut kept = follow(&spread, "a/");
+    drop([follow(&spread, "a/"), follow(&other.open_table("t")?, "a/")]);
+    assert_eq!(write_and_follow(&spread, &mut kept), 0);
+
+    // The master has 2 MiB for prefixes, which is less than these take together.
+    let table = client.create_table("whole")?;
+    for byte in 0..32 {
+        assert_eq!(table.watch_prefix(vec![byte; MAX_KEY]).next(), Some(Ok(Change::Reset)));
+    }
+    Ok(())
+}
+
+#[test]
 fn a_crash_costs_a_reset_after_which_no_change_is_missed() -> Result<(), Error> {
     let (cluster, _client, table) = in_process()?;
     let mut changes = follow(&table, "a/");

@@ -38,7 +38,8 @@ impl FeedCursor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowRequest {
     pub prefix: Vec<u8>,
-    /// The hashes that are wanted. The master owns the first.
+    /// The hashes that are wanted. The master owns the first. From cluster version 20, a request that wants
+    /// none is a *release*: its connection has stopped watching the prefix. Its answer is empty.
     pub hashes: HashRanges,
 }
 

@@ -10,6 +10,7 @@ use ramkeep_rpc::clock;
 use super::Table;
 use super::watch::WaitingTable;
 use crate::error::is_last_item;
+use crate::runtime::prefix_interest::PrefixInterest;
 use crate::waiting::{WaitingHost, follow_prefix};
 use crate::{Change, Error, TableId};
 
@@ -29,6 +30,8 @@ type Changes = BoxStream<'static, Result<Change, Error>>;
 /// During an outage, the stream returns [`Error::Timeout`] or [`Error::Unavailable`] within the table's
 /// deadline, and again after each further deadline. You can keep reading: when the outage ends, the stream
 /// returns a reset. Any other error ends the stream.
+///
+/// Dropping the watch frees its memory on the masters.
 #[must_use = "streams do nothing unless polled"]
 pub struct PrefixWatch {
     table: Table,
@@ -38,25 +41,37 @@ pub struct PrefixWatch {
 struct PrefixFollower {
     table: Table,
     prefix: Bytes,
-    /// The table that is followed, and its changes.
-    followed: Option<(TableId, Changes)>,
+    followed: Option<FollowedTable>,
+}
+
+/// The table that is followed, until a restore replaces it.
+struct FollowedTable {
+    id: TableId,
+    changes: Changes,
+    /// Dropped after `changes`, so that no request follows the release of the feeds.
+    _interest: PrefixInterest,
+}
+
+impl FollowedTable {
+    fn new(table: &Table, prefix: &Bytes) -> Result<Self, Error> {
+        let host = WaitingTable::of(table)?;
+        let id = host.table();
+        let interest = PrefixInterest::new(&table.shards, id, prefix.clone())?;
+        Ok(Self { id, changes: follow_prefix(host, prefix.clone()).boxed(), _interest: interest })
+    }
 }
 
 impl PrefixFollower {
     async fn next(&mut self) -> Result<Change, Error> {
         loop {
-            let (table, changes) = match &mut self.followed {
+            let followed = match &mut self.followed {
                 Some(followed) => followed,
-                None => {
-                    let host = WaitingTable::of(&self.table)?;
-                    self.followed
-                        .insert((host.table(), follow_prefix(host, self.prefix.clone()).boxed()))
-                }
+                None => self.followed.insert(FollowedTable::new(&self.table, &self.prefix)?),
             };
-            match changes.next().await.expect("the changes of a prefix never end") {
+            match followed.changes.next().await.expect("the changes of a prefix never end") {
                 Err(Error::TableNotFound) => {
                     let deadline = clock::now() + self.table.deadline;
-                    self.table.shards.follow_restore(*table, deadline).await?;
+                    self.table.shards.follow_restore(followed.id, deadline).await?;
                     self.followed = None;
                 }
                 change => return change,

@@ -10,30 +10,42 @@
 //!  "a/"     | written a/1  | removed a/1  |
 //! ```
 //!
+//! A connection that asks for a feed *holds* it, and the feed ends when its last holder releases it. If the
+//! holders' connections end instead, the feed is *abandoned*. Its watchers may be about to reconnect, so it
+//! stays for a short time, but only while no other feed needs its memory.
+//!
 //! # Invariants
 //! 1. A feed has every change of its keys that this master has made from `start` on, in their order. A
 //!    cursor that points elsewhere is unknown, and its watcher starts again (rule `every-change-or-reset`).
 //! 2. A feed ends before the master stops serving any part of its table, because the next owner's changes
 //!    would be missing.
 //! 3. The feeds take at most half of their memory, and their changes the other half.
+//! 4. A feed counts fully in the share of each of its holders, so no connection opens all feeds that fit.
+
+mod connection_share;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ramkeep_wire::data::{ChangesRequest, FeedChange, FeedCursor};
 use ramkeep_wire::limits::{FEED_PAGE, MAX_WAIT_TIME};
 use ramkeep_wire::{Micros, ServerId, TableId};
 
+pub(crate) use self::connection_share::ConnectionShare;
 use crate::state::changes::{ChangeObserver, ChangeSource, KeyChange};
 
 /// A feed ends when no watcher has asked for it for this long. A watcher asks for nothing while it reloads its data
 /// after a reset, and would reload for ever if that took longer.
 const FEED_TIMEOUT: Duration = Duration::from_mins(10);
-/// The timeout while the feeds take over half of their limit. A watcher that waits asks in [`MAX_WAIT_TIME`].
-const CROWDED_FEED_TIMEOUT: Duration = MAX_WAIT_TIME.saturating_mul(2);
+/// The timeout of an abandoned feed, and of all feeds while they take over half of their limit. A watcher that
+/// waits asks in [`MAX_WAIT_TIME`].
+const SHORT_FEED_TIMEOUT: Duration = MAX_WAIT_TIME.saturating_mul(2);
 /// The memory of a feed without its prefix and its changes.
 const FEED_BYTES: usize = 2 * size_of::<(Box<[u8]>, Feed)>();
+/// The memory of one holder in a feed's list, which grows by doubling.
+const HOLDER_BYTES: usize = 2 * size_of::<Weak<ConnectionShare>>();
 
 /// A feed's table and number.
 pub(crate) type FeedId = (TableId, u64);
@@ -50,6 +62,13 @@ struct Feed {
     has_waits: bool,
     /// The time of the first tick after it was last asked for.
     idle_since: Option<Micros>,
+    /// The shares of the connections that hold it. A share is dropped with its connection.
+    holders: Vec<Weak<ConnectionShare>>,
+}
+
+/// The memory of a feed without its holders and its changes.
+fn bytes_of_feed(prefix: &[u8]) -> usize {
+    FEED_BYTES + prefix.len()
 }
 
 /// The bytes of the first changes that have at least `bytes` together, or of all.
@@ -82,6 +101,21 @@ fn fair_share(mut lengths: Vec<usize>, mut total: usize) -> usize {
 }
 
 impl Feed {
+    fn position_of(&self, holder: &Arc<ConnectionShare>) -> Option<usize> {
+        self.holders.iter().position(|known| known.as_ptr() == Arc::as_ptr(holder))
+    }
+
+    /// Forgets the holders whose connections have ended. Returns the bytes that it has freed.
+    fn forget_closed_holders(&mut self) -> usize {
+        let closed = self.holders.extract_if(.., |holder| holder.strong_count() == 0).count();
+        self.holders.shrink_to(2 * self.holders.len());
+        if closed > 0 && self.holders.is_empty() {
+            // The watchers get the whole timeout to reconnect.
+            self.idle_since = None;
+        }
+        closed * HOLDER_BYTES
+    }
+
     /// Forgets the oldest changes until at most `kept` bytes are left. Returns the bytes that it has freed.
     fn shorten(&mut self, kept: usize, keeps_unread: bool) -> usize {
         let read = self.read_until.saturating_sub(self.start) as usize;
@@ -102,13 +136,16 @@ pub(crate) struct Feeds {
     master: ServerId,
     tables: BTreeMap<TableId, BTreeMap<Box<[u8]>, Feed>>,
     last_number: u64,
-    /// The memory of the feeds and their prefixes.
+    /// The memory of the feeds, their prefixes and their holders.
     feed_bytes: usize,
     /// The length of all changes. Their buffers grow by doubling, and so take up to twice that.
     change_bytes: usize,
     max_bytes: usize,
     /// The feeds that have grown or ended while waits were parked.
     woken: Vec<FeedId>,
+    /// Whether a search for abandoned feeds has found none since the last tick. A search visits all feeds, so
+    /// a client that is refused again and again must not cause one each time.
+    has_searched_in_vain: bool,
 }
 
 impl ChangeObserver for Feeds {
@@ -137,20 +174,23 @@ impl Feeds {
             change_bytes: 0,
             max_bytes,
             woken: Vec::new(),
+            has_searched_in_vain: false,
         }
     }
 
-    /// Finds or opens the feed of a prefix, and returns its end. `None` if there is no memory for it.
-    pub(crate) fn follow(&mut self, table: TableId, prefix: &[u8]) -> Option<FeedCursor> {
-        if self.find(table, prefix).is_none() {
-            let feed_bytes = self.feed_bytes + FEED_BYTES + prefix.len();
-            if feed_bytes > self.max_bytes / 2 {
+    /// Finds or opens the feed of a prefix for a holder, and returns its end. `None` if there is no memory
+    /// for it.
+    pub(crate) fn follow(
+        &mut self,
+        table: TableId,
+        prefix: &[u8],
+        holder: &Arc<ConnectionShare>,
+    ) -> Option<FeedCursor> {
+        if !self.hold(table, prefix, holder) {
+            self.end_abandoned();
+            if !self.hold(table, prefix, holder) {
                 return None;
             }
-            self.feed_bytes = feed_bytes;
-            self.last_number += 1;
-            let new = Feed { number: self.last_number, ..Feed::default() };
-            self.tables.entry(table).or_default().insert(prefix.into(), new);
         }
         let master = self.master;
         let feed = self.find(table, prefix)?;
@@ -160,6 +200,37 @@ impl Feeds {
             feed: feed.number,
             offset: feed.start + feed.changes.len() as u64,
         })
+    }
+
+    /// Lets a connection hold a feed that is open, because its watcher may have reconnected.
+    pub(crate) fn resume(&mut self, table: TableId, prefix: &[u8], holder: &Arc<ConnectionShare>) {
+        if self.find(table, prefix).is_some() {
+            self.hold(table, prefix, holder);
+        }
+    }
+
+    /// Ends a connection's hold, and the feed with its last hold. Returns the feed if the connection held it.
+    pub(crate) fn release(
+        &mut self,
+        table: TableId,
+        prefix: &[u8],
+        holder: &Arc<ConnectionShare>,
+    ) -> Option<FeedId> {
+        let feeds = self.tables.get_mut(&table)?;
+        let feed = feeds.get_mut(prefix)?;
+        let id = (table, feed.number);
+        feed.holders.swap_remove(feed.position_of(holder)?);
+        holder.subtract(bytes_of_feed(prefix));
+        self.feed_bytes -= HOLDER_BYTES;
+        if feed.holders.is_empty()
+            && let Some(feed) = feeds.remove(prefix)
+        {
+            if feeds.is_empty() {
+                self.tables.remove(&table);
+            }
+            self.free(table, prefix, &feed);
+        }
+        Some(id)
     }
 
     /// The next page after a cursor. `None` if the cursor is unknown. After an empty page, the feed's next
@@ -190,23 +261,66 @@ impl Feeds {
     pub(crate) fn end_table(&mut self, table: TableId) {
         planted::hook!(FEED_SURVIVES_MOVE => return);
         for (prefix, feed) in self.tables.remove(&table).unwrap_or_default() {
-            self.release(table, &prefix, &feed);
+            self.free(table, &prefix, &feed);
         }
     }
 
     /// Ends the feeds that nobody asks for.
     pub(crate) fn end_idle(&mut self, now: Micros) {
         let is_crowded = self.feed_bytes > self.max_bytes / 4;
-        let timeout = if is_crowded { CROWDED_FEED_TIMEOUT } else { FEED_TIMEOUT };
+        self.has_searched_in_vain = false;
+        self.end_where(|feed| {
+            let is_short = is_crowded || feed.holders.is_empty();
+            let timeout = if is_short { SHORT_FEED_TIMEOUT } else { FEED_TIMEOUT };
+            now.since(*feed.idle_since.get_or_insert(now)) >= timeout
+        });
+    }
+
+    /// Lets a connection hold the feed of a prefix, and opens the feed if necessary. Returns false if there is
+    /// no memory for that.
+    fn hold(&mut self, table: TableId, prefix: &[u8], holder: &Arc<ConnectionShare>) -> bool {
+        let free = self.max_bytes / 2 - self.feed_bytes;
+        let fits = match self.find(table, prefix) {
+            Some(feed) if feed.position_of(holder).is_some() => return true,
+            Some(_) => HOLDER_BYTES <= free,
+            None => holder.admits(bytes_of_feed(prefix) + HOLDER_BYTES, free),
+        };
+        if fits {
+            let feeds = self.tables.entry(table).or_default();
+            let feed = feeds.entry(prefix.into()).or_insert_with(|| {
+                self.feed_bytes += bytes_of_feed(prefix);
+                self.last_number += 1;
+                Feed { number: self.last_number, ..Feed::default() }
+            });
+            feed.holders.push(Arc::downgrade(holder));
+            holder.add(bytes_of_feed(prefix));
+            self.feed_bytes += HOLDER_BYTES;
+        }
+        fits
+    }
+
+    #[cold]
+    fn end_abandoned(&mut self) {
+        if !self.has_searched_in_vain {
+            let before = self.feed_bytes;
+            self.end_where(|feed| feed.holders.is_empty());
+            self.has_searched_in_vain = self.feed_bytes == before;
+        }
+    }
+
+    /// Forgets the holders whose connections have ended, and then ends each feed that `is_over`.
+    fn end_where(&mut self, mut is_over: impl FnMut(&mut Feed) -> bool) {
         let mut ended = Vec::new();
         self.tables.retain(|table, feeds| {
-            let is_idle =
-                |_: &_, feed: &mut Feed| now.since(*feed.idle_since.get_or_insert(now)) >= timeout;
-            ended.extend(feeds.extract_if(.., is_idle).map(|feed| (*table, feed)));
+            let over = feeds.extract_if(.., |_, feed| {
+                self.feed_bytes -= feed.forget_closed_holders();
+                is_over(feed)
+            });
+            ended.extend(over.map(|feed| (*table, feed)));
             !feeds.is_empty()
         });
         for (table, (prefix, feed)) in ended {
-            self.release(table, &prefix, &feed);
+            self.free(table, &prefix, &feed);
         }
     }
 
@@ -214,8 +328,12 @@ impl Feeds {
         self.tables.get_mut(&table)?.get_mut(prefix)
     }
 
-    fn release(&mut self, table: TableId, prefix: &[u8], feed: &Feed) {
-        self.feed_bytes -= FEED_BYTES + prefix.len();
+    /// Accounts for a feed that has ended.
+    fn free(&mut self, table: TableId, prefix: &[u8], feed: &Feed) {
+        for holder in feed.holders.iter().filter_map(Weak::upgrade) {
+            holder.subtract(bytes_of_feed(prefix));
+        }
+        self.feed_bytes -= bytes_of_feed(prefix) + feed.holders.len() * HOLDER_BYTES;
         self.change_bytes -= feed.changes.len();
         self.woken.extend(feed.has_waits.then_some((table, feed.number)));
     }
@@ -293,7 +411,8 @@ mod tests {
             keys in vec(vec(0..3_u8, 1..5), 0..30),
         ) {
             let mut feeds = Feeds::new(ServerId(1), 1 << 20);
-            let cursors = Vec::from_iter(prefixes.iter().map(|it| feeds.follow(TABLE, it).unwrap()));
+            let holder = Arc::default();
+            let cursors = Vec::from_iter(prefixes.iter().map(|it| feeds.follow(TABLE, it, &holder).unwrap()));
             keys.iter().for_each(|key| write(&mut feeds, key));
             for (prefix, mut cursor) in prefixes.iter().zip(cursors) {
                 let wanted = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
@@ -305,8 +424,9 @@ mod tests {
     #[test]
     fn only_the_watcher_that_falls_behind_loses_its_place() {
         let mut feeds = Feeds::new(ServerId(1), 16 << 10);
+        let holder = Arc::default();
         let [mut quick, mut slow, mut quiet] =
-            [b"a", b"a", b"b"].map(|prefix| feeds.follow(TABLE, prefix).unwrap());
+            [b"a", b"a", b"b"].map(|prefix| feeds.follow(TABLE, prefix, &holder).unwrap());
         write(&mut feeds, b"b1");
         for _ in 0..10_000 {
             write(&mut feeds, b"a1");
@@ -321,8 +441,9 @@ mod tests {
     #[test]
     fn idle_feeds_leave_their_share_to_a_busy_one() {
         let mut feeds = Feeds::new(ServerId(1), 64 << 10);
-        assert!((0..100).all(|byte| feeds.follow(TABLE, &[0, byte]).is_some()));
-        let [mut quick, mut late] = [feeds.follow(TABLE, b"a").unwrap(); 2];
+        let holder = Arc::default();
+        assert!((0..100).all(|byte| feeds.follow(TABLE, &[0, byte], &holder).is_some()));
+        let [mut quick, mut late] = [feeds.follow(TABLE, b"a", &holder).unwrap(); 2];
         for _ in 0..100 {
             for _ in 0..500 {
                 write(&mut feeds, b"a1");
@@ -335,18 +456,20 @@ mod tests {
     #[test]
     fn feeds_are_bounded_and_end_when_nobody_asks_for_them() {
         let mut feeds = Feeds::new(ServerId(1), 16 << 10);
-        let all = Vec::from_iter((0..=u8::MAX).map_while(|byte| feeds.follow(TABLE, &[byte])));
-        assert_eq!(all.len(), (8 << 10) / (FEED_BYTES + 1));
+        let holder = Arc::default();
+        let all =
+            Vec::from_iter((0..=u8::MAX).map_while(|byte| feeds.follow(TABLE, &[byte], &holder)));
+        assert!((6 << 10..8 << 10).contains(&(all.len() * (FEED_BYTES + 1))));
         write(&mut feeds, &[1]);
         let [mut asked, mut idle] = [all[0], all[1]];
         feeds.end_idle(Micros(0));
         assert_eq!(read(&mut feeds, &[0], &mut asked), Some(Vec::new()));
-        feeds.end_idle(Micros(0) + CROWDED_FEED_TIMEOUT);
-        assert_eq!((feeds.feed_bytes, feeds.change_bytes), (FEED_BYTES + 1, 0));
-        assert!(feeds.follow(TABLE, &[1]).is_some());
+        feeds.end_idle(Micros(0) + SHORT_FEED_TIMEOUT);
+        assert_eq!((feeds.feed_bytes, feeds.change_bytes), (FEED_BYTES + 1 + HOLDER_BYTES, 0));
+        assert!(feeds.follow(TABLE, &[1], &holder).is_some());
         assert_eq!(read(&mut feeds, &[1], &mut idle), None, "a new feed knows no earlier cursor");
 
-        let later = Micros(0) + CROWDED_FEED_TIMEOUT;
+        let later = Micros(0) + SHORT_FEED_TIMEOUT;
         feeds.end_idle(later);
         feeds.end_idle(later + FEED_TIMEOUT / 2);
         assert_eq!(feeds.tables[&TABLE].len(), 2, "a watcher has time to reload");

@@ -1,4 +1,4 @@
-//! Opens the feeds of prefixes, and answers with their changes. A page is shown when the log is durable up to
+//! Opens and releases the feeds of prefixes, and answers with their changes. A page is shown when the log is durable up to
 //! the moment at which it was made (rule `every-change-or-reset`).
 
 use ramkeep_wire::data::{ChangesRequest, FollowAnswer, FollowRequest, Item, Status};
@@ -17,18 +17,26 @@ const MAX_RANGES: usize = 4 * MAX_TABLETS_PER_TABLE;
 
 impl OperationBatch<'_> {
     pub(super) fn follow(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
-        let is_valid = |request: &FollowRequest| {
-            request.prefix.len() <= MAX_KEY && are_valid_ranges(&request.hashes, MAX_RANGES)
-        };
-        let request = postcards::decode(item.value).ok().filter(is_valid).ok_or(INVALID)?;
+        let request: FollowRequest = postcards::decode(item.value).or(Err(INVALID))?;
         let table = item.table;
+        if request.hashes.is_empty() {
+            let waits = &mut self.writer.as_mut().expect("it is locked").waits;
+            waits.release_feed(table, &request.prefix, self.waits);
+            let released = response(item.id, Status::Ok, &[]);
+            self.output.put(Visibility::UNCONDITIONAL, false, reply, &released);
+            return Ok(());
+        }
+        if request.prefix.len() > MAX_KEY || !are_valid_ranges(&request.hashes, MAX_RANGES) {
+            return Err(INVALID);
+        }
         self.tablets.served(table, &[], request.hashes[0].0)?;
         // A feed that began during a handover would not end with it.
         if self.tablets.is_frozen(table, KeyHash(0), KeyHash(u64::MAX)) {
             return Err(RefusedOp(Status::RetryLater));
         }
         let feeds = &mut self.writer.as_mut().expect("it is locked").waits.feeds;
-        let cursor = feeds.follow(table, &request.prefix).ok_or(RefusedOp(Status::OutOfMemory))?;
+        let cursor = feeds.follow(table, &request.prefix, &self.waits.feed_share);
+        let cursor = cursor.ok_or(RefusedOp(Status::OutOfMemory))?;
         let (_, others) = self.tablets.divide(table, &request.hashes);
         let answer = postcards::encode(&FollowAnswer { cursor, others });
         let opened = response(item.id, Status::Ok, &answer);
@@ -41,7 +49,10 @@ impl OperationBatch<'_> {
         reply: &Header,
         item: &Item<'_>,
     ) -> Result<(), RefusedOp> {
-        let subject = WaitSubject::Feed(postcards::decode(item.value).or(Err(INVALID))?);
+        let request: ChangesRequest = postcards::decode(item.value).or(Err(INVALID))?;
+        let feeds = &mut self.writer.as_mut().expect("it is locked").waits.feeds;
+        feeds.resume(item.table, &request.prefix, &self.waits.feed_share);
+        let subject = WaitSubject::Feed(request);
         self.answer_or_park(reply, item, KeyHash::from_prefix(item.key), subject)
     }
 
