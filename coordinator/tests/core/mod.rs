@@ -12,6 +12,7 @@ mod lost_disks;
 mod newcomers;
 mod opening;
 mod orders;
+mod partial;
 mod planning;
 mod recovery;
 mod rescue;

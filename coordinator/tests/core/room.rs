@@ -26,7 +26,7 @@ fn begin(
     (world, all, table)
 }
 
-fn attempts(world: &World) -> usize {
+pub(super) fn attempts(world: &World) -> usize {
     let numbers = world.servers.values().flat_map(|fake| &fake.recoveries);
     let mut numbers: Vec<_> = numbers.map(|recovery| recovery.attempt).collect();
     numbers.sort_unstable();
@@ -176,6 +176,7 @@ fn frames_of_its_own_backup_are_none_for_the_only_master_with_memory() {
 fn what_a_drop_leaves_is_tried_whatever_its_master_had() {
     let (mut world, [m, ..], table) = cast();
     let kept = world.make_table("kept");
+    world.behave(&Behaviour::Fills([(table, 310 << 20), (kept, 290 << 20)].into()));
     die_too_large(&mut world, m);
     assert!(world.reports()[0].stuck && is_lost(&world, kept));
     world.ask(Request::ForceDrop(table));

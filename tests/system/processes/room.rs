@@ -313,3 +313,31 @@ fn a_small_backup_that_must_hold_all_logs_after_a_crash_is_warned_of() {
     shape.write(&table, 1_500..6_000);
     assert!(shortages(6_000).contains("too few for the logs"), "{}", shortages(6_000));
 }
+
+#[test]
+#[ignore = "long"]
+fn what_fits_is_recovered_after_a_kill_beyond_the_headroom() {
+    // Each master has about 34 MiB of data, and room for 15 MiB more.
+    const LARGE: usize = 10_500;
+    const SMALL: usize = 30;
+    let shape = Shape::Values(10_000);
+    let (cluster, client) = start(64 * MIB, 3);
+    let small = client.create_spread_table("small").unwrap();
+    let large = client.create_spread_table("large").unwrap();
+    shape.write(&small, 0..SMALL);
+    shape.write(&large, 0..LARGE);
+    status_with(&cluster, SMALL + LARGE);
+    cluster.of_role("server")[0].kill();
+
+    shape.assert_served(&small, SMALL);
+    await_that("a part of the large table is back, and the rest waits", || {
+        let status = cluster.json(&["status"]);
+        let objects = status["memory"]["objects"].as_u64().unwrap() as usize;
+        objects > LARGE * 3 / 4 && status["recoveries"][0]["stuck"] == true
+    });
+    shape.write(&small, SMALL..2 * SMALL);
+    let directory = tempfile::tempdir().unwrap();
+    let _added = add_server(&cluster, &directory.path().join("added"), "--memory 64MiB");
+    shape.assert_served(&large, LARGE);
+    shape.assert_served(&small, 2 * SMALL);
+}

@@ -315,7 +315,9 @@ impl Coordinator {
     /// The resources that the cluster lacks now, or would lack if a server died.
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
-        recovery::shortages(&self.view())
+        let mut shortages = recovery::shortages(&self.view());
+        shortages.extend(self.recoveries.memory_shortages());
+        shortages
     }
 
     /// How much more data the cluster takes before it has such a shortage.

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::coordinator::Tablet;
+use ramkeep_wire::coordinator::{Tablet, TabletState};
 use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::moves::MoveStage;
 use ramkeep_wire::order::OrderCommand;
@@ -111,6 +111,16 @@ impl TableSizes {
         self.of(table)?.bytes
     }
 
+    /// The bytes for each key hash in the `owner`'s part of a table. Hashes spread keys evenly, so the other parts
+    /// stand in for a part that is not weighed.
+    pub(in crate::core) fn bytes_per_hash(&self, table: TableId, owner: ServerId) -> Option<f64> {
+        let size = self.of(table)?;
+        let density = |part: &TablePart| Some(part.bytes? as f64 / part.width as f64);
+        let weighed = size.parts.values().filter(|part| part.bytes.is_some());
+        let own = size.parts.get(&owner).and_then(density);
+        own.or_else(|| weighed.max_by_key(|part| part.width).and_then(density))
+    }
+
     /// An owner of tablets that has never answered this leader.
     pub(super) fn silent_owner(&self) -> Option<ServerId> {
         self.by_owner.keys().copied().find(|owner| !self.answers.contains_key(owner))
@@ -184,8 +194,16 @@ impl TableSizes {
         let moving = in_flux.map_or(&[][..], |open| &open.ranges);
         let mut is_whole = self.by_owner.get(&server).is_some_and(|owned| owned == asked);
         let mut growth: u64 = 0;
+        // A lost tablet counts on no live master. A recovery that lacks memory needs the sizes of the other parts.
+        let has_one_owner = |tablet: &Tablet| {
+            matches!(
+                tablet.state,
+                TabletState::Normal | TabletState::Down | TabletState::Recovering
+            )
+        };
         for (&table, &bytes) in asked.iter().zip(bytes) {
-            let is_settled = state.table(table).is_some_and(|record| record.is_normal())
+            let tablets = state.table(table).map(|record| &record.table.tablets);
+            let is_settled = tablets.is_some_and(|tablets| tablets.iter().all(has_one_owner))
                 && moving.binary_search_by_key(&table, |range| range.table).is_err();
             is_whole &= is_settled;
             let Some(size) = self.tables.get_mut(&table).filter(|_| is_settled) else { continue };

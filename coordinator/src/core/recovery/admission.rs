@@ -18,24 +18,23 @@
 //! 2. Several logs are replayed at once only if there are frames for all their copies. Otherwise
 //!    each frees its old replicas before the next begins (rule `reserve-frames-for-recovery`). A stuck
 //!    recovery reserves neither frames nor memory.
-//! 3. A log is not planned while it is known not to fit. Recovery masters check their room before
-//!    they append anything. A partition that did not fit is split again by its measured size, with a
-//!    larger margin each time (rule `check-room-before-replay`).
+//! 3. A log is not planned whole while it is known not to fit; `partial/` replays what does. Recovery
+//!    masters check their room before they append anything. A partition that did not fit is split again by
+//!    its measured size, with a larger margin each time (rule `check-room-before-replay`).
 
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::copies::COLD_START_WAIT;
 use ramkeep_wire::order::Estimate;
-use ramkeep_wire::{ServerId, TableId, plural};
+use ramkeep_wire::{ServerId, TableId};
 
 use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Candidate, LostTable, Share};
 use super::progress::{AttemptStatus, Obstacle, RecoveryProgress};
 use super::queries::RecoveryRound;
-use super::text::size;
 use super::view::RecoveryView;
 use crate::command::Command;
-use crate::limits::{JOIN_TIMEOUT, REFUSAL_TTL, RESERVED_TABLETS, SHORT_RETRY_DELAY};
-use crate::state::Partition;
+use crate::limits::{JOIN_TIMEOUT, RESERVED_TABLETS, SHORT_RETRY_DELAY};
+use crate::state::{Partition, grant};
 
 /// The margin is 1 / 2^MARGIN_SHIFT of the size, because hashes split a log only roughly evenly.
 const MARGIN_SHIFT: u32 = 4;
@@ -144,29 +143,33 @@ impl RecoveryProgress {
     ) {
         let view = round.view;
         let budget = &mut round.budget;
-        let Some(found) = self.found else { return };
+        let Some(found) = self.found.filter(|_| !self.awaits_replays()) else { return };
+        if self.is_between_rounds() && view.now < budget.decided_at + view.report_delay() {
+            return self.wait(view, "waiting for the masters to report their free memory".into());
+        }
         if let Some(why) = self.awaits_claims(master, found.bytes, view) {
             return self.wait(view, why);
         }
         let stats = report.and_then(|report| report.master);
-        if self.refused + REFUSAL_TTL <= view.now {
-            self.trust_reports();
-        }
-        let known = self.measured.or(stats.map(|stats| stats.takes()));
+        self.expire_refusals(view.now, view.segment_layout().0);
+        let down = down_tablets(master, view);
+        let left = self.partial.sizes.as_ref().map(|sizes| sizes.bytes(down.iter().map(grant)));
+        let measured = left.or(self.measured);
+        let known = measured.or(stats.map(|stats| stats.takes()));
         // If the size is not exact, the recovery masters decide whether there is room.
         let has_shrunk = self.has_shrunk || view.state.losses().of(master).is_some();
-        let is_exact = self.measured.is_some() || !has_shrunk;
+        let is_exact = measured.is_some() || !has_shrunk;
         // A leader that was elected after the crash has no heartbeat. A recorded size may be old, and a
         // log's length includes dead entries. So they guide the plan, but are no reason to refuse one.
         let size = last_size(master, report, view);
-        let takes = self.measured.or(size.map(|size| size.bytes)).unwrap_or(found.bytes);
+        let takes = measured.or(size.map(|size| size.bytes)).unwrap_or(found.bytes);
         let objects = size.map_or(0, |size| size.objects);
         let candidates = view.candidates(budget, &self.overstated);
         let part = self.rough_size(master, report, view) as f64 / budget.all_logs.max(1) as f64;
         let idle = partitions::idle_masters(&candidates, part);
         let bytes = self.with_margin(takes, candidates.first().filter(|_| idle == 1));
         // A measured size has the unused ends of segments already.
-        let reported = stats.filter(|_| self.measured.is_none()).unwrap_or_default();
+        let reported = stats.filter(|_| measured.is_none()).unwrap_or_default();
         let standby = self.standby(master, known.map(|it| it + reported.unused), &candidates, view);
         // After a cold start, the first master that is ready would otherwise get all tablets.
         if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_TIMEOUT {
@@ -182,8 +185,7 @@ impl RecoveryProgress {
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|candidate| candidate.free).sum();
         if known.is_some() && is_exact && free < takes {
-            let why = no_memory(view, takes, candidates.len(), free);
-            return self.mark_stuck(view.now, master, why);
+            return self.plan_what_fits(master, &down, takes, &candidates, round);
         }
         let frames = view.frames_for(bytes, masters.len());
         if let Some(why) = self.awaits_frames(master, frames, budget, view) {
@@ -197,8 +199,9 @@ impl RecoveryProgress {
         self.divide_estimate(whole.filter(|_| !has_shrunk), &masters);
         self.obstacle = None;
         self.measured = None;
+        self.partial.shortage = None;
         let whole_limit = partitions::whole_table_limit(&candidates, &masters, bytes);
-        self.propose_plan(master, &masters, whole_limit, round);
+        self.propose_plan(master, &down, &masters, whole_limit, round);
     }
 
     /// Adds a margin to what a log `takes`, because hashes split it unevenly. If one master is to get it
@@ -229,16 +232,13 @@ impl RecoveryProgress {
     fn propose_plan(
         &mut self,
         master: ServerId,
+        down: &[Tablet],
         masters: &[Share],
         whole_limit: u64,
         round: &mut RecoveryRound<'_>,
     ) {
         let view = round.view;
         let Some(found) = self.found else { return };
-        let tables = view.state.tables();
-        let own = tables.lost().filter(|tablet| tablet.owner == master);
-        let own = own.filter(|tablet| tablet.state == TabletState::Down);
-        let down: Vec<Tablet> = own.copied().collect();
         // Equal parts of each table are the safest guess, once a partition has not fitted.
         let whole_limit = if self.refusals == 0 && !self.has_failed { whole_limit } else { 0 };
         // A leader that was elected after the crash knows no sizes.
@@ -251,13 +251,19 @@ impl RecoveryProgress {
         // The last places in the tablet map are for partitions that fit nowhere unless they are
         // split.
         let kept = if self.refusals == 0 { RESERVED_TABLETS } else { 0 };
-        let spare_tablets = tables.spare_tablets().saturating_sub(kept);
-        for parts in partitions::plan(&down, masters, lost_table, spare_tablets) {
+        let spare_tablets = view.state.tables().spare_tablets().saturating_sub(kept);
+        for parts in partitions::plan(down, masters, lost_table, spare_tablets) {
             self.proposed += 1;
             let end = found.end;
             round.propose(master, Command::PlanRecovery { master, end, parts });
         }
     }
+}
+
+/// The tablets of `master` that no plan has, sorted by table.
+fn down_tablets(master: ServerId, view: &RecoveryView<'_>) -> Vec<Tablet> {
+    let own = view.state.tables().lost().filter(|tablet| tablet.owner == master);
+    own.filter(|tablet| tablet.state == TabletState::Down).copied().collect()
 }
 
 /// The needs of a plan in which these masters share `bytes`.
@@ -279,17 +285,6 @@ fn last_size(
     let stats = report.and_then(|report| report.master);
     let reported = stats.map(|stats| Estimate { bytes: stats.takes(), objects: stats.objects });
     reported.or_else(|| view.state.master_sizes().of(master))
-}
-
-/// Why a log that `takes` this much memory is not replayed, while the `masters` have so much `free`.
-fn no_memory(view: &RecoveryView<'_>, takes: u64, masters: usize, free: u64) -> String {
-    format!(
-        "its tablets take {} of memory, but {} room for {}: start another server{}",
-        size(takes),
-        plural::count_with(masters, "master has", "masters have"),
-        size(free),
-        view.memory_advice(&view.state.eligible_masters())
-    )
 }
 
 /// Why nothing is replayed while no master is ready.

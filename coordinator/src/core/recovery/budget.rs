@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
+use ramkeep_wire::{Micros, ServerId};
 
 use super::partitions::{self, Candidate};
 use super::view::RecoveryView;
@@ -45,6 +45,8 @@ pub(super) struct Budget {
     pub(super) all_logs: u64,
     /// The needs of some plan are unknown.
     pub(super) unknown: bool,
+    /// When a command of any recovery was last decided. Heartbeats show its effect only a little later.
+    pub(super) decided_at: Micros,
 }
 
 impl Budget {

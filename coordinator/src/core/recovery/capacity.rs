@@ -150,14 +150,29 @@ impl RecoveryView<'_> {
 
     /// Bytes that a master can still replicate to other backups.
     pub(super) fn placeable_bytes(&self, master: ServerId) -> u64 {
-        self.bytes_placeable_on(&self.usable_backups(&[master]))
+        self.bytes_placeable_in(&self.free_frames_of(&self.usable_backups(&[master])))
     }
 
-    fn bytes_placeable_on(&self, backups: &[ServerId]) -> u64 {
+    /// Bytes that a master can replicate, if so many `masters` share the frames, and each backup keeps
+    /// `1 / kept_divisor` of its frames free.
+    pub(super) fn spare_placeable_bytes(
+        &self,
+        master: ServerId,
+        masters: usize,
+        kept_divisor: u32,
+    ) -> u64 {
+        let spare = |stats: BackupStats| {
+            stats.frames.saturating_sub(stats.used).saturating_sub(stats.frames / kept_divisor)
+        };
+        let on = |backups: &[ServerId]| self.bytes_placeable_in(&self.frames_of(backups, spare));
+        on(&self.usable_backups(&[master])).min(on(&self.shared_backups()) / masters as u64)
+    }
+
+    fn bytes_placeable_in(&self, free_frames: &[u64]) -> u64 {
         let (segment, copies) = self.segment_layout();
         match copies {
             0 => u64::MAX,
-            copies => placeable(&self.free_frames_of(backups), copies).saturating_mul(segment),
+            copies => placeable(free_frames, copies).saturating_mul(segment),
         }
     }
 

@@ -61,10 +61,10 @@ impl RecoveryProgress {
     ) -> Option<String> {
         let free = view.free_frames();
         let taken = budget.frames;
-        // A recovery that has begun frees its old frames only by finishing, so it never waits.
-        if view.state.recoveries().by_master(master).is_some()
-            || (!budget.unknown && free >= taken + frames)
-        {
+        // A recovery that has begun frees its old frames only by finishing, so it never waits. The rounds of
+        // a partial recovery do not count, because they have left frames for the others.
+        let has_begun = view.state.recoveries().by_master(master).is_some();
+        if (has_begun && !self.is_between_rounds()) || (!budget.unknown && free >= taken + frames) {
             return None;
         }
         if let Some(first) = budget.first {

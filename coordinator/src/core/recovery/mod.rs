@@ -43,6 +43,7 @@
 //!    standby.rs      decides whether a standby takes over
 //!    admission.rs    waits for enough memory and frames, and proposes the plan
 //!    partitions.rs   chooses recovery masters, and divides the tablets
+//!    partial/        replays what fits, if the memory is too small for all tablets
 //!    securing.rs     copies the chosen end to the backups' disks, if there are several partitions
 //!    replay.rs       handles the replies of recovery masters
 //!  what recoveries share
@@ -64,6 +65,7 @@ mod end;
 mod forecast;
 mod frames;
 mod headroom;
+mod partial;
 mod partitions;
 mod progress;
 mod projection;
@@ -107,6 +109,8 @@ pub(super) struct Recoveries {
     reports: BTreeMap<ServerId, Heartbeat>,
     /// The most recently finished recoveries.
     ended: VecDeque<EndedRecovery>,
+    /// When a command of any recovery was last decided.
+    decided_at: Micros,
 }
 
 /// Maximum number of finished recoveries that `status` shows.
@@ -196,10 +200,12 @@ impl Recoveries {
             unused: 0,
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
-        // Only the first attempt may be a takeover, and only if no segment was given up, because a standby
-        // adopts a log whole or not at all. A recovery master that is not the standby treats `TakeOver` as an
-        // ordinary replay.
-        let takes_over = record.is_first_attempt() && order.given_up.is_none();
+        // Only the first attempt may be a takeover, and only if it has all tablets and no segment was given up,
+        // because a standby adopts a log whole or not at all. A recovery master that is not the standby treats
+        // `TakeOver` as an ordinary replay.
+        let mut counts = state.tables().counts();
+        let has_all = counts.all(|some| some.owner != master || some.state != TabletState::Down);
+        let takes_over = record.is_first_attempt() && has_all && order.given_up.is_none();
         Some(match (estimate.copied(), state.adopted_by(master)) {
             (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
             (estimate, None) if takes_over => OrderCommand::TakeOver(order, estimate),
@@ -220,7 +226,7 @@ impl Recoveries {
         let searches_left = searches_left.expect("no search begins beyond the limit");
         // Heartbeats do not show yet what running replays will take. Without this sum, two
         // recoveries could both plan with the same free memory.
-        let mut budget = Budget::default();
+        let mut budget = Budget { decided_at: self.decided_at, ..Budget::default() };
         for (master, progress) in &self.active {
             let planned = view.state.recoveries().by_master(*master).is_some();
             if planned || progress.proposed > 0 {
@@ -241,6 +247,7 @@ impl Recoveries {
             effects: Vec::new(),
         };
         for (master, progress) in &mut self.active {
+            progress.give_back_rest(*master, &mut round);
             progress.advance(*master, self.reports.get(master), &mut round);
         }
         round.effects
@@ -285,6 +292,7 @@ impl Recoveries {
 
     /// Resumes a recovery after its command was decided or lost. Returns whether it is active.
     pub(super) fn decided(&mut self, now: Micros, master: ServerId, refused: bool) -> bool {
+        self.decided_at = now;
         let Some(progress) = self.active.get_mut(&master) else { return false };
         // The count may be 0 already: the command may date from an earlier leadership, and each new
         // leadership starts with a new `RecoveryProgress`.

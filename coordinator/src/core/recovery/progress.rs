@@ -8,9 +8,10 @@ use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
 
 use super::budget::PlanResources;
 use super::end::{CrashedBackups, EndFinder, FoundEnd, PowerCut};
+use super::partial::PartialRecovery;
 use super::search::EndSearch;
 use super::securing::EndSecuring;
-use crate::limits::RECOVERY_BACKOFF;
+use crate::limits::{RECOVERY_BACKOFF, REFUSAL_TTL};
 use crate::state::State;
 
 /// When a recovery reached each milestone.
@@ -121,6 +122,7 @@ pub(super) struct RecoveryProgress {
     pub(super) has_shrunk: bool,
     /// The measured size of the partitions that were given back for lack of room.
     pub(super) measured: Option<u64>,
+    pub(super) partial: PartialRecovery,
     /// How often a partition was given back, and when that happened last.
     pub(super) refusals: u32,
     pub(super) refused: Micros,
@@ -216,6 +218,7 @@ impl RecoveryProgress {
                 self.found = None;
                 self.missing = None;
                 self.allotted = None;
+                self.partial = PartialRecovery::default();
             }
             None => return,
         }
@@ -258,6 +261,17 @@ impl RecoveryProgress {
         self.overstated.clear();
     }
 
+    /// Forgets refusals that are old. A partial recovery may wait for days, and must not repeat a refused round
+    /// meanwhile. So it remembers as much as a master can lose for good, because its log shrinks by whole segments.
+    pub(super) fn expire_refusals(&mut self, now: Micros, segment_size: u64) {
+        if now < self.refused + REFUSAL_TTL {
+            return;
+        }
+        self.refusals = 0;
+        let lasting = if self.partial.sizes.is_some() { segment_size } else { 0 };
+        self.overstated.values_mut().for_each(|bytes| *bytes = lasting.min(*bytes));
+    }
+
     /// Whether a recovery master has reported that it can't replay its partition.
     pub(super) fn replay_failed(&self) -> bool {
         self.replays.values().any(AttemptProgress::replay_failed)
@@ -278,7 +292,7 @@ impl RecoveryProgress {
     fn step_due(&self) -> Option<Micros> {
         // If a replay failed although the log is complete, no further search is due.
         let searches = self.searches_again() || (self.lost == 0 && self.found.is_none());
-        let idle = self.down == 0 && !searches;
+        let idle = (self.down == 0 || self.awaits_replays()) && !searches;
         if idle || self.proposed > 0 {
             return None;
         }

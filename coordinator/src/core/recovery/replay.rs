@@ -73,6 +73,10 @@ impl Recoveries {
                 let stats = detector.heartbeat(server).and_then(|report| report.master);
                 let overstated = stats.map(|stats| stats.room.saturating_sub(room));
                 progress.record_refusal(now, server, needs, overstated);
+                if let Some(sizes) = &mut progress.partial.sizes {
+                    let ranges = Vec::from_iter(recovery.tablets.iter().map(|lost| lost.range));
+                    sizes.correct(&ranges, needs);
+                }
                 progress.proposed += 1;
                 let command = Command::GiveBackPartition { master, attempt };
                 effects.push(LeaderEffect::Propose(command, Origin::Recovery(master)));

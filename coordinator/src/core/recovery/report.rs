@@ -133,7 +133,8 @@ fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -
         }
         return (why, true);
     }
-    if let Some(record) = view.state.recoveries().by_master(master) {
+    let record = view.state.recoveries().by_master(master);
+    if let Some(record) = record.filter(|record| !record.partitions.is_empty()) {
         return replays(record, progress, &RecoveryView::new(view));
     }
     let phase = match &progress.phase {

@@ -32,6 +32,8 @@ pub enum Behaviour {
     CannotFor(ServerId),
     /// Needs the given bytes of free memory for each quarter of the hash range.
     Takes(u64),
+    /// Like `Takes`, with a size for each table. A finished replay keeps its memory.
+    Fills(BTreeMap<TableId, u64>),
     /// The replay never ends.
     Goes,
     /// The same, only for this master's log.
@@ -47,11 +49,13 @@ pub struct Fake {
     pub behaviour: Behaviour,
     polls: BTreeMap<(ServerId, u32), u32>,
     /// The outcomes of failed attempts.
-    failed: BTreeMap<(ServerId, u32), OrderReply>,
+    pub failed: BTreeMap<(ServerId, u32), OrderReply>,
     /// All that it was ordered to replay.
     pub recoveries: Vec<RecoveryOrder>,
     /// The estimates that came with these orders, by attempt.
     pub estimates: BTreeMap<u32, Estimate>,
+    /// The attempts for which it was ordered to take over.
+    pub takeovers: Vec<u32>,
     pub free: u64,
     /// Bytes of its log that count.
     pub live: u64,
@@ -103,11 +107,11 @@ impl Fake {
     }
 }
 
-/// The size of the tablets, given the size of a quarter of the hash range.
-fn needs(recovery: &RecoveryOrder, quarter: u64) -> u64 {
+/// The size of the tablets, given each table's size in a quarter of the hash range.
+fn needs(recovery: &RecoveryOrder, quarter: impl Fn(TableId) -> u64) -> u64 {
     let width = |lost: &LostTablet| u128::from(lost.range.last.0 - lost.range.first.0) + 1;
-    let width: u128 = recovery.tablets.iter().map(width).sum();
-    ((u128::from(quarter) * width) >> 62) as u64
+    let scaled = |lost: &LostTablet| u128::from(quarter(lost.range.table)) * width(lost);
+    (recovery.tablets.iter().map(scaled).sum::<u128>() >> 62) as u64
 }
 
 impl World {
@@ -150,6 +154,9 @@ impl World {
         };
         if fake.is_deaf {
             return self.input(ALONE, |core, now| core.handle_probe_failed(now, server, false));
+        }
+        if let OrderCommand::TakeOver(recovery, _) = &order.command {
+            fake.takeovers.push(recovery.attempt);
         }
         let reply = match &order.command {
             OrderCommand::Recover(recovery) | OrderCommand::TakeOver(recovery, None) => {
@@ -200,6 +207,14 @@ impl World {
         if let Some(failed) = fake.failed.get(&name) {
             return failed.clone();
         }
+        let needs = match &fake.behaviour {
+            Behaviour::Takes(bytes) => needs(recovery, |_| *bytes),
+            // The memory is taken with the first reply that the replay is done.
+            Behaviour::Fills(tables) if *polls <= POLLS + 1 => {
+                needs(recovery, |table| tables[&table])
+            }
+            _ => 0,
+        };
         let reply = match &fake.behaviour {
             Behaviour::Cannot(why) => OrderReply::CannotRecover(why.clone()),
             Behaviour::CannotProve(segment)
@@ -213,10 +228,9 @@ impl World {
             Behaviour::CannotFor(master) if *master == recovery.master => {
                 OrderReply::CannotRecover("its log can't be replayed".into())
             }
-            Behaviour::Takes(bytes) if needs(recovery, *bytes) > fake.free => {
-                OrderReply::NoRoom { needs: needs(recovery, *bytes), room: fake.free }
-            }
+            _ if needs > fake.free => OrderReply::NoRoom { needs, room: fake.free },
             _ if *polls > POLLS && !goes => {
+                fake.free -= if matches!(fake.behaviour, Behaviour::Fills(_)) { needs } else { 0 };
                 let position = |at| LogPosition(1_000 + at as u64);
                 OrderReply::Recovered((0..recovery.tablets.len()).map(position).collect())
             }
