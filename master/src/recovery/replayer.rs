@@ -88,6 +88,8 @@ pub enum ReplayerStatus {
     Reported,
     /// The log is rolling over, or its backups lag. Continue after they have acknowledged.
     WaitsForBackups,
+    /// The cleaner must free memory first. Continue soon.
+    WaitsForCleaner,
     /// Continue when segments have arrived.
     WaitsForSegments,
     /// The replay is complete and ends at this log position. Stop driving.
@@ -101,7 +103,7 @@ pub enum ReplayerStatus {
 enum ReplayerStep {
     /// There is more to do.
     Worked,
-    /// The log is rolling over. Retry later.
+    /// The log is rolling over, or lacks a free segment. Retry later.
     Wait,
     /// The replayer needs a job.
     Idle,
@@ -182,13 +184,15 @@ impl Replayer {
         recoveries: impl FnOnce() -> R,
     ) -> ReplayerStatus {
         let appended = || store.writer().log().appended_position();
-        if self.lead.must_wait(now, store.durability().position(), appended)
-            || store.are_replays_paused(now)
-        {
+        if self.lead.must_wait(now, store.durability().position(), appended) {
             return ReplayerStatus::WaitsForBackups;
+        }
+        if store.are_recoveries_paused(now) {
+            return ReplayerStatus::WaitsForCleaner;
         }
         match self.step(store) {
             ReplayerStep::Worked => ReplayerStatus::Worked,
+            ReplayerStep::Wait if store.lacks_segments() => ReplayerStatus::WaitsForCleaner,
             ReplayerStep::Wait => ReplayerStatus::WaitsForBackups,
             ReplayerStep::Idle => match recoveries().next_job(id) {
                 ReplayerTask::Job(job) => {

@@ -41,9 +41,19 @@ pub(crate) fn crashed_with(
     size: u32,
     times: u32,
 ) -> Option<(Vec<Replica>, RecoveryOrder)> {
+    crashed_with_values(segments, size, times, VALUE)
+}
+
+/// Like [`crashed_with`], with values of `len` bytes.
+pub(crate) fn crashed_with_values(
+    segments: u64,
+    size: u32,
+    times: u32,
+    len: usize,
+) -> Option<(Vec<Replica>, RecoveryOrder)> {
     let source = Store::new(config(OWNER, segments * u64::from(size), size)).unwrap();
     source.take_tablets(&[whole(TABLE)]).unwrap();
-    let write = |number| put(&source, TABLE, &key(number), &[number as u8; VALUE]) == Status::Ok;
+    let write = |number| put(&source, TABLE, &key(number), &vec![number as u8; len]) == Status::Ok;
     let write_durably = |number| {
         let attempts = (0..10).map(|_| make_durable(&source));
         let written = attempts.into_iter().any(|()| write(number));

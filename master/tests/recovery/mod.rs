@@ -4,6 +4,7 @@ mod admission;
 mod attempts;
 mod crash;
 mod losses;
+mod throttled;
 mod too_new;
 
 use ramkeep_wire::data::Status;

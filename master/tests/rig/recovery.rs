@@ -8,18 +8,22 @@ use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::order::{Estimate, OrderReply, RecoveryOrder};
 
-use super::{OWNER, Rig, make_durable, server_list};
+use super::{OWNER, Rig, all_is_durable, make_durable, server_list};
 
 /// The replayers and fetches of a rig, and what tests observe of them.
 #[derive(Default)]
 pub(crate) struct Replays {
     /// What is appended becomes durable when the log rolls over only.
     pub(crate) is_durable_late: bool,
+    /// The test runs the cleaner itself.
+    pub(crate) is_cleaned_by_test: bool,
     /// What the orders say of their size.
     pub(crate) estimate: Option<Estimate>,
     pub(crate) max_in_flight: usize,
     /// How often a replay waited for what was appended.
     pub(crate) waited: usize,
+    /// How often a replay waited for the cleaner.
+    pub(crate) waited_for_cleaner: usize,
     pub(crate) fetched_bytes: u64,
     replayers: Vec<(RecoveryId, Option<Replayer>)>,
     /// Requests whose answer is on its way.
@@ -93,18 +97,32 @@ impl Rig {
             ReplayerStatus::Worked | ReplayerStatus::Reported => {}
             ReplayerStatus::WaitsForBackups => {
                 self.replays.waited += 1;
-                make_durable(self.store());
+                self.catch_up();
+            }
+            ReplayerStatus::WaitsForCleaner => {
+                self.replays.waited_for_cleaner += 1;
+                self.catch_up();
+                return !self.replays.is_cleaned_by_test;
             }
             ReplayerStatus::WaitsForSegments => return false,
             ReplayerStatus::Ended => self.replays.replayers[at].1 = None,
             ReplayerStatus::Finished(_) => {
                 self.replays.replayers[at].1 = None;
                 if !self.replays.is_durable_late {
-                    make_durable(self.store());
+                    self.catch_up();
                 }
             }
         }
         true
+    }
+
+    /// Does the work of the backups, and that of the cleaner unless the test does it.
+    fn catch_up(&self) {
+        if self.replays.is_cleaned_by_test {
+            all_is_durable(self.store());
+        } else {
+            make_durable(self.store());
+        }
     }
 
     /// Gives the order until it is done or refused, for ten seconds at most.

@@ -651,7 +651,9 @@ impl ServerNode {
                 match replayer.drive(now, *id, master.store(), || master.recoveries()) {
                     ReplayerStatus::Worked => {}
                     ReplayerStatus::Reported => has_reported = true,
-                    ReplayerStatus::WaitsForBackups | ReplayerStatus::WaitsForSegments => {
+                    ReplayerStatus::WaitsForBackups
+                    | ReplayerStatus::WaitsForCleaner
+                    | ReplayerStatus::WaitsForSegments => {
                         return true;
                     }
                     ReplayerStatus::Ended => return false,

@@ -26,6 +26,8 @@ const HORIZON: Duration = Duration::from_millis(250);
 /// The writers' rate has a minimum. It is reached at `1 / MIN_MARGIN_DIVISOR` of the margin at which the
 /// throttle begins.
 const MIN_MARGIN_DIVISOR: u64 = 64;
+/// A recovery leaves the writers `1 / LAST_MARGIN_DIVISOR` of the margin at which the throttle begins.
+const LAST_MARGIN_DIVISOR: u64 = 16;
 
 /// The bytes by which a log can still grow.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +43,11 @@ impl Margin {
     /// Whether writers are limited.
     pub(super) fn is_short(self) -> bool {
         self.bytes < self.target / 2
+    }
+
+    /// Whether recoveries are limited too.
+    pub(crate) fn is_nearly_used_up(self) -> bool {
+        self.bytes < self.target / 2 / LAST_MARGIN_DIVISOR
     }
 
     /// The minimum share of its thread's time that the cleaner needs: the bytes missing from the target,

@@ -17,6 +17,10 @@
 //!
 //! A turn that costs less than the mean waits for only a fraction of the queue: its cost divided by the mean.
 //! So a client with a few small writes does not wait behind a bulk load.
+//!
+//! The copies of moves and standbys wait in the queue as one more connection. A recovery does not, because its
+//! keys are down. It takes the margin as fast as the cleaner frees it, which holds the writers near their lowest
+//! rate. It pauses only while the margin is nearly used up, so that small writes still find space.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,6 +45,7 @@ pub(crate) struct WriteThrottle {
     /// replays are charged for the rest (`Store::are_replays_paused`).
     pub(crate) paid_bytes: u64,
     replays_resume_at: Micros,
+    recoveries_resume_at: Micros,
     /// Whether the margin is short. Paused connections read it without the writer's lock.
     is_on: Arc<AtomicBool>,
 }
@@ -62,6 +67,7 @@ impl WriteThrottle {
             self.is_on.store(is_on, Ordering::Relaxed);
             self.paid_at = Micros(0);
             self.replays_resume_at = Micros(0);
+            self.recoveries_resume_at = Micros(0);
         }
     }
 
@@ -74,13 +80,29 @@ impl WriteThrottle {
         (self.is_on() && !pause.is_zero()).then(|| now + pause)
     }
 
-    /// Charges `cost` to the replays (recoveries, takeovers and moves), which all share one pause. Returns
+    /// Charges `cost` to the replays of moves and standbys, which all share one pause. Returns
     /// whether they are paused at `now`.
     pub(crate) fn pause_replays(&mut self, now: Micros, cost: Duration) -> bool {
         if !cost.is_zero() {
             self.replays_resume_at = self.charge(now, cost).unwrap_or(now);
         }
         now < self.replays_resume_at
+    }
+
+    /// Returns whether recoveries and takeovers are paused at `now`. They pause for their last `cost`, but only
+    /// while the margin `is_nearly_used_up`. So they advance even if the writers alone keep it that low.
+    pub(crate) fn pause_recoveries(
+        &mut self,
+        now: Micros,
+        cost: Duration,
+        is_nearly_used_up: bool,
+    ) -> bool {
+        if !is_nearly_used_up {
+            self.recoveries_resume_at = now;
+        } else if !cost.is_zero() {
+            self.recoveries_resume_at = now + cost.min(MAX_PAUSE);
+        }
+        now < self.recoveries_resume_at
     }
 
     /// Records that the caller is about to charge for `bytes` bytes. `total` is all bytes ever written to the
@@ -90,9 +112,9 @@ impl WriteThrottle {
         self.paid_bytes = if self.is_on() { self.paid_bytes + bytes } else { total };
     }
 
-    /// Whether the queue is long enough for pauses.
+    /// Whether the queue is long enough for pauses, or a recovery pauses.
     pub(crate) fn is_pausing(&self, now: Micros) -> bool {
-        self.is_on() && self.paid_at > now + BURST
+        self.is_on() && (self.paid_at > now + BURST || self.recoveries_resume_at > now)
     }
 }
 

@@ -141,18 +141,33 @@ impl Store {
         Some(until)
     }
 
-    /// Whether recoveries, takeovers and moves must pause for the cleaner. They are charged for all appended
-    /// bytes that no connection was charged for. Unthrottled, they would use up the margin, and the clients'
-    /// writes would almost stop.
+    /// Whether the replays of moves and standbys must pause for the cleaner. Unthrottled, they would use up the
+    /// margin, and the clients' writes would almost stop.
     pub(crate) fn are_replays_paused(&self, now: Micros) -> bool {
         if !self.is_throttled() {
             return false;
         }
         let mut writer = self.writer();
-        let unpaid =
-            writer.account.cleaning.written.saturating_sub(writer.pace.throttle.paid_bytes);
-        let cost = writer.review_pace(unpaid);
+        let cost = writer.cost_of_replays();
         writer.pace.throttle.pause_replays(now, cost)
+    }
+
+    /// Whether recoveries and takeovers must pause for the cleaner. They go before the clients' writes.
+    pub(crate) fn are_recoveries_paused(&self, now: Micros) -> bool {
+        if !self.is_throttled() {
+            return false;
+        }
+        let mut writer = self.writer();
+        let cost = writer.cost_of_replays();
+        let is_nearly_used_up = writer.free_space().margin().is_nearly_used_up();
+        writer.pace.throttle.pause_recoveries(now, cost, is_nearly_used_up)
+    }
+
+    /// Whether only the cleaner keeps the log from opening another head.
+    pub(crate) fn lacks_segments(&self) -> bool {
+        let writer = self.writer();
+        writer.log.previous_head().is_none()
+            && writer.log.segment_count() >= writer.client_segment_limit()
     }
 
     /// Whether the write throttle is on. When it goes off, all pauses end at once.
@@ -201,6 +216,12 @@ impl Writer {
     pub fn review_pace(&mut self, written: u64) -> Duration {
         self.pace.throttle.record_paid(written, self.account.cleaning.written);
         self.pace.review(&self.log, self.free_space(), written)
+    }
+
+    /// The cost of all appended bytes that nobody was charged for yet. Those count as the replays' bytes.
+    fn cost_of_replays(&mut self) -> Duration {
+        let unpaid = self.account.cleaning.written.saturating_sub(self.pace.throttle.paid_bytes);
+        self.review_pace(unpaid)
     }
 
     /// Records that all live entries of the current source are relocated.

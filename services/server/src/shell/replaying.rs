@@ -16,7 +16,7 @@ use ramkeep_wire::LogPosition;
 use super::server::ServerShell;
 use crate::core::DataPlane;
 
-/// The longest sleep while a replay waits for backups.
+/// The longest sleep while a replay waits for backups or the cleaner.
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
 /// The longest sleep while a replay waits for segments.
 const IDLE_WAIT: Duration = Duration::from_millis(20);
@@ -61,9 +61,10 @@ fn replay(
     let begun = Instant::now();
     let mut lap_began = begun;
     let mut lap = || std::mem::replace(&mut lap_began, Instant::now()).elapsed();
-    // The time spent on replaying, on waiting for backups, and on waiting for segments.
+    // The time spent on replaying, and on waiting for backups, for the cleaner and for segments.
     let mut working = Duration::ZERO;
     let mut durable = Duration::ZERO;
+    let mut cleaning = Duration::ZERO;
     let mut fetching = Duration::ZERO;
     let mut has_measured = false;
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
@@ -86,6 +87,11 @@ fn replay(
                 std::thread::park_timeout(DURABLE_WAIT);
                 durable += lap();
             }
+            ReplayerStatus::WaitsForCleaner => {
+                plane.unsent().wake();
+                std::thread::park_timeout(DURABLE_WAIT);
+                cleaning += lap();
+            }
             ReplayerStatus::WaitsForSegments => {
                 plane.unsent().wake();
                 std::thread::park_timeout(IDLE_WAIT);
@@ -95,7 +101,15 @@ fn replay(
                 shell.timer.wake();
                 plane.unsent().wake();
                 let whole = begun.elapsed();
-                return tracing::info!(?whole, ?working, ?durable, ?fetching, "a replay is done");
+                tracing::info!(
+                    ?whole,
+                    ?working,
+                    ?durable,
+                    ?cleaning,
+                    ?fetching,
+                    "a replay is done"
+                );
+                return;
             }
             ReplayerStatus::Ended => {
                 shell.timer.wake();
