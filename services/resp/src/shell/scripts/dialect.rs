@@ -3,7 +3,7 @@
 //! - Luau joins a number to a string with up to 17 digits, and Lua 5.1 with 14. So each `..` gets a
 //!   further operand, whose metamethod does the joining (`strings.lua`).
 //! - A function with `...` has a table `arg` in Lua 5.1.
-//! - Lua 5.1 computes all values of an [assignment](super::assignments) before it assigns one.
+//! - Lua 5.1 computes all values of an [assignment](super::expressions) before it assigns one.
 //! - Lua 5.1 reads `\x`, `\u` and `\z` in a string as plain letters.
 //!
 //! # Invariants
@@ -11,7 +11,7 @@
 
 use std::iter::from_fn;
 
-use super::assignments;
+use super::expressions;
 
 /// Rewrites a script for Luau. Invalid Lua stays invalid.
 pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
             _ => {}
         }
     }
-    assignments::rewrite(&out)
+    expressions::rewrite(&out)
 }
 
 fn write_string(mut rest: &[u8], out: &mut Vec<u8>) {

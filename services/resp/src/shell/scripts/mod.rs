@@ -6,10 +6,10 @@
 //!    it are read-only.
 //! 3. No script waits for another. Interpreters are charged to attempts, which bounds their number.
 
-mod assignments;
 mod bytecode;
 mod clock;
 mod dialect;
+mod expressions;
 mod interpreter;
 mod interrupts;
 mod json;

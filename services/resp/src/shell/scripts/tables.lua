@@ -10,7 +10,7 @@ local LONG_TEXT, MOVE_STEPS = 256, 64
 
 __varargs = table.pack
 
--- The values of a multiple assignment pass through this function. See assignments.rs.
+-- The values of a multiple assignment pass through this function. See expressions.rs.
 function __values(...)
     return ...
 end
