@@ -4,7 +4,6 @@ read_globals = {
     "bit32", "debug.info", "gcinfo", "string.pack", "string.unpack", "table.clone", "table.freeze", "table.pack",
 }
 globals = {
-    "__joiner", "__values", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "collectgarbage", "coroutine",
-    "load", "loadstring", "math", "pcall", "redis", "setmetatable", "string", "struct", "table", "tostring", "unpack",
-    "xpcall",
+    "__join", "__values", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "collectgarbage", "coroutine",
+    "load", "loadstring", "math", "pcall", "redis", "string", "struct", "table", "tostring", "unpack", "xpcall",
 }

@@ -62,6 +62,12 @@ const CASES: &[(&str, &str)] = &[
          {coroutine.resume(thread)}}",
         "[[nil a] [nil cannot resume dead coroutine]]",
     ),
+    (
+        "local meta = {} local own = setmetatable({}, meta) meta.__concat = function(a, b) return \
+         type(a) .. type(b) end return {own .. 1, 1 .. own}",
+        "[tablenumber numbertable]",
+    ),
+    ("local function f() return 1, 2 end return {f() .. f(), not loadstring('a .. b')}", "[11 :1]"),
     ("return {type(coroutine.running()), (pcall(coroutine.yield, {'PING'}, 1))}", "[nil nil]"),
     (
         "local json = cjson.new() json.encode_number_precision(3) return {json.encode({1 / 3, 999, 12345}), \
@@ -126,6 +132,9 @@ const UNOPTIMISED_CASES: &[(&str, &str)] = &[
         "local a, b, c a, b, c = 0.1 + 0.2 .. '', unpack({redis.call('ECHO', 'x'), 3}) return {a, b, c}",
         "[0.3 x :3]",
     ),
+    // A `(` that begins a statement, behind an expression that the front turns into a call.
+    ("local a, b a, b = 1, 2\n(type)(a) return 0.1 + 0.2 .. b", "0.32"),
+    ("local a, b a, b = 1, 2 (type)(a) a = a .. 'x' (type)(a) return {a, b}", "[1x :2]"),
 ];
 
 /// Lists the public globals and their fields.
@@ -137,6 +146,12 @@ fn check_cases(address: &str) {
     let mut client = connect(address);
     for (script, reply) in CASES {
         assert_eq!(client.eval(script), *reply, "{script}");
+    }
+    // Lua 5.1 compiles no chain of 200 operands.
+    for operands in [2, 130, 190] {
+        let chain = vec!["x"; operands].join(" .. ");
+        let script = format!("local x = 0.1 + 0.2 return {chain}");
+        assert_eq!(client.eval(&script), "0.3".repeat(operands));
     }
     for (script, reply) in UNOPTIMISED_CASES {
         // To Luau, these comments are orders to optimise.
@@ -153,6 +168,17 @@ fn check_cases(address: &str) {
 fn scripts_load_text_run_coroutines_and_configure_their_codecs() {
     let (_cluster, address) = cluster();
     check_cases(&address);
+    // Near Luau's limit on registers, a script gives the right result or is refused.
+    let mut client = connect(&address);
+    let mut cannot_adapt = 0;
+    for operands in 245..260 {
+        let chain = vec!["x"; operands].join(" .. ");
+        let reply = client.eval(&format!("local x = 0.1 + 0.2 x = {chain} return x"));
+        let is_refused = reply.starts_with("-ERR Error compiling") && reply.contains("registers");
+        assert!(is_refused || reply == "0.3".repeat(operands), "{operands}: {reply}");
+        cannot_adapt += usize::from(reply.contains("as Ramkeep adapts it"));
+    }
+    assert!(cannot_adapt > 0);
 }
 
 #[test]

@@ -1,17 +1,14 @@
 //! Rewrites a script's text where Luau would read it otherwise than Lua 5.1.
 //!
-//! - Luau joins a number to a string with up to 17 digits, and Lua 5.1 with 14. So each `..` gets a
-//!   further operand, whose metamethod does the joining (`strings.lua`).
 //! - A function with `...` has a table `arg` in Lua 5.1.
-//! - Lua 5.1 computes all values of an [assignment](super::expressions) before it assigns one.
 //! - Lua 5.1 reads `\x`, `\u` and `\z` in a string as plain letters.
+//!
+//! A [second pass](super::expressions) rewrites expressions.
 //!
 //! # Invariants
 //! 1. Every token stays on its line, so errors name the lines of the script as it was sent.
 
 use std::iter::from_fn;
-
-use super::expressions;
 
 /// Rewrites a script for Luau. Invalid Lua stays invalid.
 pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
@@ -25,7 +22,6 @@ pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
             _ => out.extend_from_slice(token),
         }
         match token {
-            b".." => out.extend(b" __joiner .."),
             b"function" => is_in_header = true,
             b"..." if is_in_header => lacks_arg = uses_arg,
             b")" if is_in_header => {
@@ -37,7 +33,7 @@ pub(super) fn rewrite(text: &[u8]) -> Vec<u8> {
             _ => {}
         }
     }
-    expressions::rewrite(&out)
+    out
 }
 
 fn write_string(mut rest: &[u8], out: &mut Vec<u8>) {
@@ -113,7 +109,7 @@ fn only_code_is_rewritten() {
     {
         assert_eq!(rewritten(same), same);
     }
-    assert_eq!(rewritten("-- '\na[1]..'\\x41'"), "-- '\na[1].. __joiner ..'x41'");
+    assert_eq!(rewritten("-- '\na[1]..'\\x41'"), "-- '\na[1]..'x41'");
     assert_eq!(
         rewritten("function(a, ...) f(arg) end"),
         "function(a, ...) local arg = __varargs(...); f(arg) end"

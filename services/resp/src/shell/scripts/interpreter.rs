@@ -16,7 +16,9 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
 use super::overruns::{NO_MEMORY, Overrun, exceed, note_failure};
-use super::{Script, dialect, interrupts, json, json_parser, message_pack, structs, values};
+use super::{
+    Script, dialect, expressions, interrupts, json, json_parser, message_pack, structs, values,
+};
 use crate::core::CommandFault;
 use crate::data::{CommandResult, FixedLimit};
 use crate::limits::{MAX_LIBRARY_STEPS, MAX_SCRIPT, TIME_SLICE};
@@ -113,8 +115,16 @@ fn translate(text: &[u8]) -> mlua::Result<Vec<u8>> {
     let compiler = Compiler::new().set_optimization_level(0);
     // Before the first statement, a comment such as `--!optimize 2` would turn the optimiser on.
     let compile = |text: &[u8]| compiler.compile([b"do end ", text].concat());
-    // The script's own text gives the better error, and needs fewer registers for a long chain of `..`.
-    compile(&dialect::rewrite(text)).or_else(|_| compile(text))
+    let text = dialect::rewrite(text);
+    // This finds the errors of the script itself, which the inserted calls could hide or garble.
+    compile(&text)?;
+    // Each inserted call takes a register, so a function at Luau's limits can fail here.
+    compile(&expressions::rewrite(&text)).map_err(|error| {
+        mlua::Error::runtime(format!(
+            "{}, in the script as Ramkeep adapts it to Lua 5.1; use fewer locals or shorter expressions there",
+            message(&error)
+        ))
+    })
 }
 
 pub(super) fn compile(text: &[u8]) -> CommandResult<Vec<u8>> {

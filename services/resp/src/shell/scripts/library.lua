@@ -114,7 +114,7 @@ local kept = {}
 for name in string.gmatch([[
     _G _VERSION assert bit cjson cmsgpack collectgarbage coroutine error gcinfo getmetatable ipairs load loadstring
     math next pairs pcall rawequal rawget rawset redis select setmetatable string struct table tonumber tostring type
-    unpack xpcall __joiner __values __varargs]], "%S+") do
+    unpack xpcall __join __values __varargs]], "%S+") do
     kept[name] = true
 end
 for name, value in pairs(table.clone(_G)) do
@@ -146,7 +146,6 @@ end
 
 return function(script, seed)
     math.randomseed(seed)
-    shared.forget_operand()
     shared.reset_json_settings()
     local ok, result = handled(script, describe)
     if ok or type(result) ~= "table" then

@@ -5,7 +5,7 @@ local shared = ...
 local byte, find, format, gmatch = string.byte, string.find, string.format, string.gmatch
 local gsub, match, sub = string.gsub, string.match, string.sub
 local concat, pack, unpack, type, plain_tostring = table.concat, table.pack, unpack, type, tostring
-local most_steps = shared.most_steps
+local most_steps, select = shared.most_steps, select
 
 shared.TOO_COSTLY = format("one call of a library may take %d steps; do it in pieces", most_steps)
 
@@ -25,46 +25,22 @@ function tostring(value)
     return plain_tostring(as_text(value))
 end
 
--- `a .. b` runs as `a .. __joiner .. b`, from the right. See dialect.rs.
-local joiner, waiting = {}, nil
-__joiner = setmetatable(joiner, table.freeze({
-    __concat = function(left, right)
-        if left == joiner then
-            waiting = right
-            return joiner
-        end
-        right, waiting = waiting, nil
-        local left_type, right_type = type(left), type(right)
-        if left_type == "number" and right_type ~= "table" then
-            left = format("%.14g", left)
-        end
-        if right_type == "number" then
-            right = format("%.14g", right)
-        end
-        return left .. right
-    end,
-}))
-
--- A table with a __concat of its own would get the joiner as its other operand.
-local plain_setmetatable, unwrapping = setmetatable, setmetatable({}, { __mode = "k" })
-function setmetatable(value, meta)
-    local own = type(meta) == "table" and rawget(meta, "__concat")
-    if own and not unwrapping[own] then
-        local function unwrap(left, right)
-            if right == joiner then
-                right, waiting = waiting, nil
-            end
-            return own(left, right)
-        end
-        unwrapping[unwrap] = true
-        rawset(meta, "__concat", unwrap)
+-- `a .. b .. c` runs as `__join(a, b, c)`, from the right. See expressions.rs.
+local function join(left, right, ...)
+    if select("#", ...) > 0 then
+        right = join(right, ...)
     end
-    return plain_setmetatable(value, meta)
+    -- The __concat of a table gets a number as a number.
+    local left_type, right_type = type(left), type(right)
+    if left_type == "number" and right_type ~= "table" then
+        left = format("%.14g", left)
+    end
+    if right_type == "number" and left_type ~= "table" then
+        right = format("%.14g", right)
+    end
+    return left .. right
 end
-
-function shared.forget_operand()
-    waiting = nil
-end
+__join = join
 
 for _, name in ipairs({ "len", "lower", "rep", "reverse", "upper" }) do
     local plain = string[name]
