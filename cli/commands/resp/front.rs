@@ -17,7 +17,7 @@ use ramkeep_command_runtime::{
 };
 use ramkeep_resp::core::FrontLimits;
 use ramkeep_resp::limits::MIN_WORK_MEMORY;
-use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits, StorageOptions};
+use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits, StorageOptions, TCP_BUDGET_DIVISOR};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::ListVersion;
 use ramkeep_wire::access::Access;
@@ -39,6 +39,9 @@ const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKLOG: i32 = 4_096;
 /// The part of a front's bound of RAM that does not depend on `--work-memory`: the program and its caches.
 const FIXED_RAM: u64 = 256 << 20;
+/// The rest of the bound is twice the work memory, and the budget for TCP buffers. This is its size as a
+/// multiple of that budget.
+const BUDGETS_IN_BOUND: u64 = 2 * TCP_BUDGET_DIVISOR as u64 + 1;
 /// The most `--work-memory` that a front takes of a machine, which it shares with other programs.
 const WORK_MEMORY_WITHOUT_LIMIT: u64 = 2 << 30;
 /// The default of `--work-memory` leaves `1 / CONNECTIONS_DIVISOR` of the RAM to the connections.
@@ -93,7 +96,10 @@ pub(super) struct FrontArgs {
 /// The largest `--work-memory` whose bound fits the limit of the front's own cgroup, or three quarters of a limit
 /// that it shares.
 fn default_work_memory() -> u64 {
-    let within = |ram: u64| (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM) / 2;
+    let within = |ram: u64| {
+        let rest = (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM);
+        rest / BUDGETS_IN_BOUND * TCP_BUDGET_DIVISOR as u64
+    };
     let cgroup = machine::binding_cgroups().first().copied();
     let size = match cgroup {
         Some(limit) if limit.is_own => within(limit.size.0),
@@ -302,8 +308,9 @@ impl FrontArgs {
 
     /// Warns if the front's bound of RAM (`docs/sizing.md`) would not fit even before its first connection.
     fn check_memory(&self) {
-        let bound = self.work_memory().saturating_mul(2).saturating_add(FIXED_RAM);
-        let remedy = "run `ramkeep resp` with a lower --work-memory, or give it more, and allow 200KiB \
+        let tcp_budget = self.work_memory() / TCP_BUDGET_DIVISOR as u64;
+        let bound = tcp_budget.saturating_mul(BUDGETS_IN_BOUND).saturating_add(FIXED_RAM);
+        let remedy = "run `ramkeep resp` with a lower --work-memory, or give it more, and allow 600KiB \
                       more for each connection";
         machine::check_memory(Size(bound), remedy);
     }

@@ -277,7 +277,7 @@ fn every_kind_of_process_warns_of_a_limit_below_its_bound_and_so_does_the_doctor
         let finding = "coordinator 1 can take 228MiB of RAM, but the cgroup allows 100MiB";
         assert!(told.contains(finding) && !told.contains("--memory"), "{told}");
         let _front = start(&format!("resp --work-memory 64MiB {cluster}"));
-        shop.await_log(&format!("384MiB of RAM, {words}"));
+        shop.await_log(&format!("400MiB of RAM, {words}"));
         let _server = start(&format!("{SERVER} --data s {cluster}"));
         shop.await_log(words);
     }

@@ -59,4 +59,5 @@ mod sizes;
 mod streams;
 mod strings;
 pub(crate) mod support;
+mod tcp_buffers;
 mod thresholds;

@@ -115,7 +115,8 @@ async fn handle_connection(
     };
     if first != [FIRST_BYTE] {
         if is_trusted || front.settings.allows_plaintext {
-            let connection = RespConnection::new(RespSocket::new(stream, &record.caller));
+            let connection =
+                RespConnection::new(RespSocket::new(stream, &record.caller, &front.tcp_budget));
             let user = is_trusted.then_some(User::Trusted);
             return connection.serve(RespSession::new(front, record, user), deadline).await;
         }
@@ -130,7 +131,7 @@ async fn handle_connection(
             .warn(ends[0], "TLS needs a front with --certificate, from `ramkeep cert resp`");
         return refuse(front, stream, ACCESS_DENIED).await;
     };
-    let stream = RespSocket::new(stream, &record.caller);
+    let stream = RespSocket::new(stream, &record.caller, &front.tcp_budget);
     let handshake = timeout_at(deadline, TlsAcceptor::from(config).accept(stream)).await?;
     let stream = handshake.inspect_err(|error| {
         front.settings.report.lock().refused += 1;

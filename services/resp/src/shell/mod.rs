@@ -34,6 +34,7 @@ mod scripts;
 mod session;
 mod socket;
 mod subscribing;
+mod tcp_buffers;
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -53,6 +54,7 @@ pub use self::host::{ClientHost, StorageOptions};
 use self::logins::Logins;
 use self::passwords::Passwords;
 pub use self::scripts::ScriptLimits;
+pub use self::tcp_buffers::TCP_BUDGET_DIVISOR;
 use crate::commands::CommandName;
 use crate::core::{FrontCore, FrontLimits, Notifications};
 use crate::protocol::Reply;
@@ -90,6 +92,8 @@ pub struct Front {
     /// Connections that have a request to answer.
     busy: Cell<usize>,
     is_stopping: Cell<bool>,
+    /// The bytes by which the kernel may still enlarge the buffers of the clients' sockets.
+    tcp_budget: Cell<usize>,
 }
 
 impl Front {
@@ -104,6 +108,7 @@ impl Front {
             copies: WriteCopies::new(settings.replicas),
             busy: Cell::new(0),
             is_stopping: Cell::new(false),
+            tcp_budget: Cell::new(settings.limits.work_memory / TCP_BUDGET_DIVISOR),
             settings,
         })
     }

@@ -15,7 +15,7 @@ use crate::redis::support::{Connection, connect, encode, info};
 
 const WORK_MEMORY: u64 = 64 * MIB;
 const CLIENTS: usize = 2_000;
-/// The bound that `docs/sizing.md` gives.
+/// The bound that `docs/sizing.md` gives, without its share for TCP buffers, because these clients read.
 const BOUND: u64 = 2 * WORK_MEMORY + 256 * MIB + CLIENTS as u64 * (200 << 10);
 const VALUE_BYTES: usize = 1_000_000;
 const KEYS: usize = 16;
