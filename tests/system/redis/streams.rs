@@ -1,6 +1,8 @@
 //! Streams where they meet other features. `differential.rs` has their commands.
 
-use super::support::{Connection, blocked, cluster, connect, front, objects, redis};
+use super::support::{
+    Connection, blocked, cluster, connect, front, objects, redis, shared_cluster,
+};
 use crate::harness::await_that;
 
 /// A long stream with a hole and a group, a short one, and one without entries.
@@ -130,4 +132,58 @@ fn blocked_readers_learn_that_their_stream_or_group_is_gone() {
 fn redis_gives_blocked_readers_the_same_errors() {
     let (_redis, address) = redis(&[]);
     check_readers_of_a_lost_group(&address);
+}
+
+fn check_watches_of_streams(address: &str) {
+    const READ: &str = "XREADGROUP GROUP g ada STREAMS watched >";
+    let [mut one, mut two] = [(); 2].map(|()| connect(address));
+    // The pending entries of the second stream outgrow its root, and the third has parts anyway.
+    for len in [2, 60, 150] {
+        let fill = |value: &str| {
+            format!(
+                "EVAL redis.call('DEL',KEYS[1])for\tid=1,{len}\tdo\tredis.call('XADD',KEYS[1],id,'f',\
+                 id==2\tand'{value}'or'v')end 1 watched; XGROUP CREATE watched g 0"
+            )
+        };
+        let of_groups = [
+            READ,
+            "XACK watched g 1",
+            "XCLAIM watched g bob 0 2",
+            "XAUTOCLAIM watched g cy 0 0",
+            "XGROUP CREATE watched h $",
+            "XGROUP DESTROY watched g",
+        ];
+        two.ask(&fill("v"));
+        for change in of_groups {
+            one.ask("WATCH watched");
+            two.ask(change);
+            assert_eq!(one.ask("MULTI; PING; EXEC"), "+OK; +QUEUED; [+PONG]", "{len}: {change}");
+        }
+        for change in [
+            &format!("XADD watched 999 f v; {READ}"),
+            &format!("XADD watched 999 f v; XDEL watched 999; {READ}"),
+            &format!("XTRIM watched MAXLEN 1; {READ}"),
+            &format!("EXPIRE watched 500; {READ}"),
+            &format!("{}; {READ}", fill("w")),
+            "EXPIRE watched 500; PERSIST watched",
+        ] {
+            two.ask(&fill("v"));
+            one.ask("WATCH watched");
+            two.ask(change);
+            assert_eq!(one.ask("MULTI; PING; EXEC"), "+OK; +QUEUED; nil", "{len}: {change}");
+        }
+    }
+}
+
+#[test]
+fn consumer_groups_break_no_watch_of_their_stream() {
+    let (_cluster, address) = shared_cluster();
+    check_watches_of_streams(&address);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn redis_breaks_the_same_watches_of_streams() {
+    let (_redis, address) = redis(&[]);
+    check_watches_of_streams(&address);
 }

@@ -284,13 +284,16 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     }
 
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
-        for (db_key, stamp) in &job.watched {
+        for (db_key, watched) in &job.watched {
+            if self.has_changed_only_groups(db_key, watched).await? {
+                continue;
+            }
             // An earlier job of this transaction may have changed the key. That change is not committed yet,
             // so the key's stamp does not show it.
             if self.keyspace.is_changed(db_key) {
                 return Ok(None);
             }
-            let has_new_stamp = self.stamp(db_key).await? != *stamp;
+            let has_new_stamp = self.stamp(db_key).await? != watched.stamp;
             planted::hook!(WATCH_UNCHECKED => let has_new_stamp = false);
             planted::hook!(WATCH_IGNORES_FIELDS if !has_new_stamp => continue);
             if has_new_stamp || self.has_new_expiry(db_key).await? {

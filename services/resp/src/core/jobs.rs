@@ -6,10 +6,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
-use super::TaskSignal;
+use super::{TaskSignal, WatchedState};
 use crate::commands::{self, Args, Command, DatabaseUse, KeyEffect, Runner};
 use crate::data::{DbKey, Stop};
 use crate::limits::WORD_BYTES;
@@ -32,8 +31,8 @@ pub struct InvalidRequest(Request);
 /// error is sent in order.
 pub type ParsedRequest = Result<Step, InvalidRequest>;
 
-/// A watched key, with the [`Stamp`] that identifies its state at the time of `WATCH`.
-pub type Watched = (DbKey, Stamp);
+/// A watched key, with its state at the time of `WATCH`.
+pub type Watched = (DbKey, WatchedState);
 
 /// A unit of atomic execution: one command, or all commands of a `MULTI`.
 #[derive(Clone, Debug)]

@@ -134,6 +134,7 @@ mod throttle;
 mod transaction;
 mod wait_lists;
 mod waiting;
+mod watching;
 mod writing;
 
 use std::cell::Cell;
@@ -165,6 +166,7 @@ pub use self::signal::TaskSignal;
 pub use self::tables::HostTable;
 use self::throttle::WriteThrottle;
 use self::wait_lists::WaitLists;
+pub use self::watching::WatchedState;
 use crate::data::{KeyLookups, PartCache, WorkMemory};
 use crate::limits::DEFAULT_WORK_MEMORY;
 

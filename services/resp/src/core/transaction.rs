@@ -327,7 +327,7 @@ impl<H: FrontHost> FrontCore<H> {
             let mut all = Vec::new();
             let mut purges = Vec::new();
             for db_key in &db_keys {
-                all.push((db_key.clone(), attempt.stamp(db_key).await?));
+                all.push((db_key.clone(), attempt.watched_state(db_key).await?));
                 if attempt.has_new_expiry(db_key).await? {
                     purges.extend(purge_job(db, &db_key.1, MAX_PURGED_FIELDS));
                 }

@@ -6,14 +6,16 @@
 //! 2. All counts follow from ranks in the tree. So whatever a repair keeps of a stream is consistent.
 
 use std::fmt;
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
+use foldhash::quality::FixedState;
 use ramkeep_wire::indexes::prefix_end;
 
 use super::format::{read_bytes, read_number, write_bytes, write_number};
 use super::tree::damaged;
-use super::{Collection, CommandResult, Entry, KeyType, Keyspace};
+use super::{Collection, CommandResult, Entry, KeyType, Keyspace, NODE_BYTES};
 use crate::protocol::Reply;
 
 /// The first bytes of the tree's keys. Those of consumer groups are higher.
@@ -21,6 +23,8 @@ const ENTRY: &[u8] = &[0];
 const STATE: &[u8] = &[1];
 /// Minimum number of trimmed entries at which a trim may rebuild the tree.
 const LONG_TRIM: u64 = 500;
+/// More entries than this do not fit into a root, so their stream has parts whatever its groups do.
+const MAX_ENTRIES_IN_ROOT: u64 = (NODE_BYTES / size_of::<StreamId>()) as u64;
 
 /// The id of an entry: milliseconds, and a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -210,6 +214,33 @@ impl OpenStream {
         self.tree.splice(keyspace, 0..0, kept)?;
         self.len -= count;
         Ok(count)
+    }
+
+    /// A digest that changes with the entries, but not with the consumer groups.
+    ///
+    /// The state and the length show every append and removal. They do not show that another stream has
+    /// taken the key, but the random id of the parts does. A short stream gains and loses its parts as its
+    /// pending entries come and go, so its entries stand in for that id.
+    pub(crate) fn digest_of_entries(
+        &mut self,
+        keyspace: &mut Keyspace,
+    ) -> CommandResult<Option<u64>> {
+        let mut hasher = FixedState::default().build_hasher();
+        (self.state.to_bytes(), self.len).hash(&mut hasher);
+        let tree = &mut self.tree.tree;
+        if self.len > MAX_ENTRIES_IN_ROOT {
+            tree.id.hash(&mut hasher);
+            return Ok((tree.id != 0).then(|| hasher.finish()));
+        }
+        for (leaf, first) in tree.leaves(keyspace, &(0..self.len))? {
+            let leaf = tree.node(leaf);
+            for at in 0..leaf.len().min((self.len - first) as usize) {
+                // A long entry holds the random stamps of its pieces, so those need not be read.
+                let Entry { key, value } = leaf.entry(at);
+                (key, value).hash(&mut hasher);
+            }
+        }
+        Ok(Some(hasher.finish()))
     }
 
     /// The id of the entry with this rank. Its fields are not read.

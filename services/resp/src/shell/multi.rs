@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Stamp;
 
 use super::introspection::reply_bound;
 use super::session::RespSession;
-use crate::core::{AtomicJob, CommandFault, Step, Watched};
+use crate::core::{AtomicJob, CommandFault, Step, Watched, WatchedState};
 use crate::data::{Charge, CommandResult, DbKey, Stop};
 use crate::limits::{MAX_GENERATED_REPLY, MAX_REQUEST, MAX_WATCHED, WORD_BYTES};
 use crate::protocol::Reply;
@@ -30,7 +29,7 @@ pub(super) struct QueuedCommands {
 /// The keys that a connection watches.
 #[derive(Debug, Default)]
 pub(super) struct WatchedKeys {
-    keys: BTreeMap<DbKey, Stamp>,
+    keys: BTreeMap<DbKey, WatchedState>,
     bytes: usize,
 }
 
@@ -133,11 +132,11 @@ impl RespSession<'_> {
             return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
         }
         let watched = self.front.core.watch(self.user(), self.db, keys).await;
-        for (db_key, stamp) in watched? {
+        for (db_key, state) in watched? {
             // A second `WATCH` must not hide a change since the first.
             if !self.watched.keys.contains_key(&db_key) {
                 self.watched.bytes += db_key.1.len() + 2 * size_of::<Watched>() + WORD_BYTES;
-                self.watched.keys.insert(db_key, stamp);
+                self.watched.keys.insert(db_key, state);
             }
         }
         Ok(Reply::OK)
