@@ -187,3 +187,29 @@ fn redis_breaks_the_same_watches_of_streams() {
     let (_redis, address) = redis(&[]);
     check_watches_of_streams(&address);
 }
+
+#[test]
+fn entries_that_were_trimmed_unread_are_no_lag() {
+    let (_cluster, address) = shared_cluster();
+    let mut redis = connect(&address);
+    redis.ask("XGROUP CREATE lagging g 0 MKSTREAM");
+    for id in 1..=6 {
+        redis.ask(&format!("XADD lagging {id} f v"));
+    }
+    let read = "XREADGROUP GROUP g ada COUNT 1 STREAMS lagging >";
+    for (change, progress) in [
+        (read, "entries-read :1 lag :5"),
+        ("XADD lagging MAXLEN 3 7 f v", "entries-read :1 lag :3"),
+        (read, "entries-read :5 lag :2"),
+        (read, "entries-read :6 lag :1"),
+        ("XTRIM lagging MAXLEN 0", "entries-read :6 lag :0"),
+        ("XADD lagging 8 f v; XADD lagging 9 f v", "entries-read :6 lag :2"),
+        // A count that is wrong already ends with the last entry.
+        ("XGROUP SETID lagging g 8 ENTRIESREAD 2", "entries-read :2 lag :7"),
+        (read, "entries-read :9 lag :0"),
+    ] {
+        redis.ask(change);
+        let groups = redis.ask("XINFO GROUPS lagging");
+        assert!(groups.contains(progress), "{change}: {groups}");
+    }
+}

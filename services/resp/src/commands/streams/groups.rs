@@ -2,7 +2,8 @@
 //!
 //! The *lag* is the number of entries ever added, less those that the group has read. After 5 were
 //! added and 2 read, it is 3. If `XDEL` then removes the fourth, that difference is wrong. As in
-//! Redis, the lag is unknown until the group has passed this *hole*.
+//! Redis, the lag is unknown until the group has passed this *hole*. Entries that were trimmed before the
+//! group got them count as read.
 
 use bytes::Bytes;
 
@@ -51,20 +52,26 @@ impl GroupProgress {
         }
     }
 
+    /// The entries that a group has read, if its own count can be trusted. The count misses each entry that
+    /// the group skips: those that were trimmed, and those that were deleted.
+    fn counted(&self, group: &ConsumerGroup) -> Option<u64> {
+        let skips_trimmed = self.first.is_none_or(|first| group.delivered < first);
+        group.entries_read.filter(|_| !skips_trimmed && self.hole < Some(group.delivered))
+    }
+
     /// Records the delivery of the next entry to a group.
     pub(super) fn advance(&self, group: &mut ConsumerGroup, id: StreamId) {
-        // The group skips deleted entries, so counting is right only beyond the last hole.
-        let counted = group.entries_read.filter(|_| self.hole < Some(id));
-        group.entries_read = counted.map(|count| count + 1).or_else(|| self.added_until(id));
+        // The stream's state comes first, so a wrong count is right again at the last entry.
+        group.entries_read = self.added_until(id).or_else(|| Some(self.counted(group)? + 1));
         group.delivered = id;
     }
 
     pub(super) fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
-        let counted =
-            group.entries_read.filter(|_| self.added > 0 && self.hole < Some(group.delivered));
-        counted
-            .or_else(|| self.added_until(group.delivered))
-            .map(|read| self.added.wrapping_sub(read) as i64)
+        if self.len == 0 {
+            return Some(0);
+        }
+        let read = self.counted(group).or_else(|| self.added_until(group.delivered))?;
+        Some(self.added.wrapping_sub(read) as i64)
     }
 }
 
