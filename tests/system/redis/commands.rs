@@ -69,6 +69,8 @@ fn watch_notices_every_change_through_another_front() {
     two.ask("GET k; DEL k");
     assert_eq!(one.ask(exec), "+OK; +QUEUED; [:1]");
     one.refuses("MULTI; INCR done; GEOPOS k a; EXEC", "EXECABORT");
+    one.refuses("WATCH k; SET k 1; MULTI; INCR done; EXEC now", "EXECABORT");
+    assert_eq!(one.ask("MULTI; GET done; EXEC"), "+OK; +QUEUED; [1]");
     let replies = one.ask(
         "MULTI; INCR done; LPUSH done x; SELECT 1; SET done 9; CLIENT SETNAME me; EXEC; GET done",
     );

@@ -12,8 +12,11 @@ use super::pipelined_multi::answer_transactions;
 use super::{ClientHost, Front};
 use crate::commands::{CommandName, SessionCommand};
 use crate::core::{InvalidRequest, ParsedRequest, Pipeline, Step, Subscriptions, User};
-use crate::data::CommandResult;
+use crate::data::{CommandResult, Stop};
 use crate::protocol::{Protocol, Reply};
+
+const EXEC_WITH_ARGUMENTS: &str =
+    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
 
 /// The mode that `CLIENT REPLY` has set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,10 +195,16 @@ impl<'f> RespSession<'f> {
             self.front.logins.warn(self.record.ends[0], "it has sent HTTP");
             self.record.caller.request_close();
         }
-        if let Some(queued) = &mut self.queued {
+        let mut error = request.error();
+        if word.eq_ignore_ascii_case(b"exec") {
+            // The client regards its transaction as over, so its next commands must not be queued.
+            self.queued = None;
+            self.unwatch();
+            error = Stop::Error(EXEC_WITH_ARGUMENTS.to_owned());
+        } else if let Some(queued) = &mut self.queued {
             queued.fail();
         }
-        self.reply(CommandName::UNKNOWN, &request.error().into(), began, out);
+        self.reply(CommandName::UNKNOWN, &error.into(), began, out);
     }
 
     /// Runs a data command, grouped with the following ones where that is faster.
