@@ -7,7 +7,8 @@
 //! `docs/redis.md` lists as refused or different.
 //!
 //! - `resp-compatibility` runs with `--specific-version 7.0.0`.
-//! - Of `redis-py`, run the tests of commands, pipelines, scripts and locks.
+//! - Of `redis-py`, run the tests of commands, hashes, pipelines, pub/sub, scripts, locks and connections, with
+//!   `--redis-url`. Compare with `redis-server` 7.0, which fails some too.
 //! - All tests of RQ must pass. One of `BullMQ` expects the length that Redis leaves with
 //!   `MAXLEN ~`, two need an idle machine, and those of `child-pool` fail with Redis too.
 //!
