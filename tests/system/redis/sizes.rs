@@ -160,7 +160,7 @@ fn long_members_pass_through_copies_exports_and_snapshots() {
     cluster.run_with(&["load", "-", "--json", "--table", "db1", PATIENT], &exported).json();
     let directory = tempfile::tempdir().unwrap();
     let place = directory.path().to_str().unwrap();
-    cluster.json(&["snapshot", "create", place, "--table", "db0", PATIENT]);
+    cluster.json(&["snapshot", "create", place, PATIENT]);
     cluster.json(&["snapshot", "restore", place, "--table", "db0", "--as", "db2", PATIENT]);
     assert_eq!(ours.ask("MOVE z 3; MOVE s 3; COPY h h DB 3; COPY x x DB 3"), ":1; :1; :1; :1");
 
