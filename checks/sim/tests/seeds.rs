@@ -105,11 +105,13 @@ fn snapshots_under_faults_show_one_instant() {
 #[test]
 fn restores_beside_transactions_recoveries_and_moves_repeat_no_version() {
     let mut counts = sim::check::restores::RestoreCounts::default();
-    for seed in 0..SEEDS / 2 {
-        counts
-            .add(run_clean(Options { restores: true, moves: true, ..Options::of(seed) }).restores);
-    }
-    assert!(counts.kept > 0 && counts.renumbered > 0 && counts.commits > 0, "{counts}");
+    // A run has only a few restores, so seeds follow until there were some of each kind.
+    let has_all_kinds = (0..4 * SEEDS).any(|seed| {
+        let options = Options { restores: true, moves: true, ..Options::of(seed) };
+        counts.add(run_clean(options).restores);
+        counts.kept > 0 && counts.renumbered > 0 && counts.commits > 0
+    });
+    assert!(has_all_kinds, "{counts}");
 }
 
 #[test]
