@@ -1,10 +1,14 @@
-//! Clusters whose data is missing or lost: what the operator is told, and in which order.
+//! Clusters whose data is missing, lost or without room: what the operator is told, and in which order.
 
-use ramkeep_wire::SegmentId;
-use ramkeep_wire::coordinator::{AcceptedLoss, Loss, LossKind, LossRecord, PowerLoss};
+use ramkeep_wire::coordinator::{
+    AcceptedLoss, Loss, LossKind, LossRecord, MappedTable, PowerLoss, Tablet,
+};
+use ramkeep_wire::standby::Readiness;
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId};
 use serde_json::json;
 
 use super::serving::cluster;
+use super::standbys::appointed;
 use super::*;
 use crate::dashboard;
 use crate::ways_out::give_up;
@@ -37,18 +41,65 @@ fn a_power_loss_warns_of_torn_transactions_only_while_a_backup_is_away() {
 
 #[test]
 fn a_cluster_that_has_lost_data_never_gets_a_plain_yes() {
-    let mut view = view_of(whole());
-    assert_eq!(verdict(&view, &[]).level, Level::Good);
+    let (mut view, processes) = appointed(Some(Readiness::HasRoom));
+    assert_eq!(verdict(&view, &processes).level, Level::Good);
     let tables = vec!["orders".to_owned(), "a, b".to_owned()];
     let kind = LossKind::PowerFailure;
     view.losses.push(LossRecord { master: ServerId(9), kind, tables, more_tables: 2 });
-    let page = dashboard::json(&view, &[], &[]);
+    let page = dashboard::json(&view, &processes, &[]);
     assert_eq!(
         [&page["level"], &page["verdict"]],
-        ["lost", "Data was lost; the rest has 3 copies"]
+        ["lost", "Data was lost; the rest has 2 copies"]
     );
     assert_eq!(
         page["losses"][0]["text"],
         "A power failure has cost the latest writes of server 9. Tables: orders, 'a, b', and 2 more"
     );
+}
+
+#[test]
+fn a_recovery_without_memory_offers_the_harmless_way_first_and_quotes_each_name() {
+    let table = |id, name: &str, state| {
+        let table = TableId(id);
+        let tablet = Tablet {
+            table,
+            first: KeyHash(0),
+            last: KeyHash(u64::MAX),
+            owner: ServerId(9),
+            takeover: LogPosition::ZERO,
+            state,
+        };
+        MappedTable { table, name: name.to_owned(), tablets: vec![tablet] }
+    };
+    let tables = [table(1, "small", TabletState::Normal), table(2, "-a $(b)", TabletState::Down)];
+    let (mut view, mut processes) = appointed(None);
+    let traffic = processes[0].report.as_mut().unwrap().traffic.as_mut().unwrap();
+    traffic.tables = vec![(TableId(1), 10), (TableId(2), 900)];
+    view.status.recoveries.push(recovery(true));
+    let steps = |view: &ClusterView| {
+        let page = dashboard::json(view, &processes, &tables);
+        let mut advice = page["advice"].as_array().unwrap().iter();
+        advice.find(|it| it["findings"].to_string().contains("stuck")).unwrap()["steps"].clone()
+    };
+    assert_eq!(
+        steps(&view),
+        json!([]),
+        "a drop does not help a recovery that lacks something else"
+    );
+
+    let memory = Shortage { kind: ShortageKind::Memory, server: ServerId(9), ..shortage(true) };
+    view.status.shortages.push(memory);
+    let steps = steps(&view);
+    assert_eq!(steps[0]["text"], "Tables that wait for memory: '-a $(b)'");
+    assert!(steps[1]["text"].to_string().contains("add a server"));
+    let commands = [2, 3, 4].map(|at| steps[at]["commands"].clone());
+    let wanted = json!([
+        [
+            "ramkeep table evict --coordinators 'c1,c2,c3' -- '-a $(b)' all",
+            "ramkeep table evict --coordinators 'c1,c2,c3' small all",
+        ],
+        ["ramkeep table drop --coordinators 'c1,c2,c3' small"],
+        ["ramkeep table drop --accept-torn-transactions --coordinators 'c1,c2,c3' -- '-a $(b)'"],
+    ]);
+    assert_eq!(json!(commands), wanted);
 }

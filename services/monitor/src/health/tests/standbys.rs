@@ -20,7 +20,7 @@ fn reporting(id: u64, failover: FailoverReport) -> Process {
 }
 
 /// Server 1 is large, and has appointed server 2.
-fn appointed(readiness: Option<Readiness>) -> (ClusterView, Vec<Process>) {
+pub(super) fn appointed(readiness: Option<Readiness>) -> (ClusterView, Vec<Process>) {
     let mut status = whole();
     status.settings.replicas = 1;
     for at in 0..3 {
