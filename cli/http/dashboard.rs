@@ -60,6 +60,13 @@ impl Dashboard {
 
     /// The figures, with a list of at most `max_tables` tables.
     pub(super) async fn page(&self, leader: &Leader, max_tables: usize) -> Page {
+        match self.json(leader, max_tables).await {
+            Ok(json) => Page::new("application/json", json),
+            Err(why) => Page::unavailable(&leader.diagnose().await.unwrap_or(why)),
+        }
+    }
+
+    async fn json(&self, leader: &Leader, max_tables: usize) -> Result<String, String> {
         // The lock is held during a survey, so that concurrent requests share its result.
         let state = &mut *self.state.lock().await;
         if state.last.as_ref().is_some_and(|last| last.at.elapsed() > SIZES_TTL) {
@@ -67,15 +74,12 @@ impl Dashboard {
         }
         let figures = match state.last.take_if(|last| last.at.elapsed() < last.ttl) {
             Some(figures) => figures,
-            None => match self.gather(leader, state).await {
-                Ok(figures) => figures,
-                Err(why) => return Page::unavailable(&why),
-            },
+            None => self.gather(leader, state).await?,
         };
         let CachedStats { at, json, .. } = state.last.insert(figures);
         json["age_ms"] = millis(at.elapsed());
         json["tables"] = state.sizes.json(max_tables);
-        Page::new("application/json", json.to_string())
+        Ok(json.to_string())
     }
 
     async fn gather(

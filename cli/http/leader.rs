@@ -23,8 +23,8 @@ const VIEW_TTL: Duration = Duration::from_millis(200);
 const NAMES_TTL: Duration = Duration::from_secs(300);
 /// Minimum interval between fetches of the names that an unknown table triggers.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// The error after [`LEADER_TIMEOUT`], with the remedy that `ramkeep status` gives after its longer wait.
-const NO_LEADER: &str = "no leader of the coordinators answers; a majority of the coordinators must run and be reachable";
+/// How long [`Leader::diagnose`] looks for a leader before it asks why there is none.
+const DIAGNOSIS_AFTER: Duration = Duration::from_millis(100);
 
 /// A response with its arrival time.
 type CachedAnswer<T> = Mutex<Option<(Instant, T)>>;
@@ -33,6 +33,8 @@ type TableNames = Rc<BTreeMap<TableId, String>>;
 /// A caching client of the cluster's leader.
 pub(crate) struct Leader {
     coordinators: Result<CoordinatorClient, String>,
+    /// A client that soon gives up, and then finds out why.
+    hurried: Option<CoordinatorClient>,
     view: CachedAnswer<Result<Rc<ClusterView>, String>>,
     names: CachedAnswer<TableNames>,
 }
@@ -40,7 +42,12 @@ pub(crate) struct Leader {
 impl Leader {
     /// `identity` must not be the one with which this process serves.
     pub(crate) fn new(addresses: &[String], identity: Identity) -> Self {
+        let mut hurried = CoordinatorClient::new(addresses, identity.clone()).ok();
+        if let Some(client) = &mut hurried {
+            client.set_deadline(DIAGNOSIS_AFTER);
+        }
         Self {
+            hurried,
             coordinators: CoordinatorClient::new(addresses, identity)
                 .map_err(|why| why.to_string()),
             view: Mutex::default(),
@@ -55,7 +62,7 @@ impl Leader {
     ) -> Result<T, String> {
         match timeout(LEADER_TIMEOUT, ask(self.coordinators.as_ref()?)).await {
             Ok(answer) => answer.map_err(|why| why.to_string()),
-            Err(_) => Err(NO_LEADER.to_owned()),
+            Err(_) => Err("no leader of the coordinators answers".to_owned()),
         }
     }
 
@@ -68,6 +75,11 @@ impl Leader {
         let view = self.ask(view).await.map(Rc::new);
         // A failure is cached too, or each waiting caller would sit out a timeout of its own.
         cached.insert((Instant::now(), view)).1.clone()
+    }
+
+    /// Why no leader answers and what to do, as `ramkeep status` says it. `None` if one answers after all.
+    pub(super) async fn diagnose(&self) -> Option<String> {
+        Some(self.hurried.as_ref()?.status().await.err()?.to_string())
     }
 
     /// The view, if it comes quickly. A probe that uses it still answers in time without a leader.

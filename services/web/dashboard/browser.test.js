@@ -152,9 +152,9 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   await shows("#advice .remedy", "Start it, check its disk and its link, or replace it");
   await picture("narrow");
   process.kill(coordinators.find((node) => node !== follower && node.id !== leader).pid, "SIGKILL");
-  const remedy = "a majority of the coordinators must run and be reachable";
+  const remedy = "Repair the network to them, or start them";
   await shows("#stale", remedy);
-  assert.match(complaint("status", "--deadline=1s"), new RegExp(remedy));
+  assert.match(complaint("status", "--deadline=3s"), new RegExp(remedy));
   process.kill(follower.pid, "SIGKILL");
   await shows("#stale", /These figures are \d+ s old: the coordinator that serves this page does not answer/);
   await shows("#stale", `coordinator ${leader} (${coordinators.find((node) => node.id === leader).address})`);
