@@ -313,14 +313,14 @@ fn the_commands_that_up_prints_bring_back_the_directories_that_status_names() {
 /// has all these `words`, and waits until every tablet is served.
 fn make_room_with(words: [&str; 2]) {
     const NAMES: [&str; 2] = ["-it's `my` $(cache)", "other"];
-    const VALUE: [u8; 100_000] = [7; _];
+    let value = vec![7_u8; 100_000];
     let flags = ["--coordinators=1", "--servers=3", "--workers=1", "--poll=never"];
     let cluster = Cluster::start(&flags);
     let client = BlockingClient::connect(&cluster.addresses).unwrap();
     let client = client.with_deadline(SUCCESS_DEADLINE);
     for (name, count) in NAMES.into_iter().zip([1_000, 30]) {
         let table = client.create_spread_table(name).unwrap();
-        (0..count).for_each(|key| _ = table.write(key.to_string(), VALUE).unwrap());
+        (0..count).for_each(|key| _ = table.write(key.to_string(), &value).unwrap());
     }
     cluster.of_role("server")[0].kill();
     let command = eventually("the ways out are listed", || {
