@@ -13,7 +13,7 @@
 
 use ramkeep_wire::access::{AccessChange, Holder};
 use ramkeep_wire::certificate::CertificateKey;
-use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
+use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Replacement, Settings};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::{Balancing, Move};
@@ -275,8 +275,8 @@ pub enum Command {
     SetPlacement { tables: Vec<TableId>, placement: Placement },
     /// Records about how much memory the data of these masters takes.
     RecordSizes(Vec<(ServerId, Estimate)>),
-    /// An owner has closed tablets of tables that are to be dropped.
-    TabletsClosed {
+    /// An owner has closed tablets that are to be dropped, or has reserved the spare versions of restored ones.
+    TabletsPrepared {
         owner: ServerId,
         tablets: Vec<TabletGrant>,
         /// The version of the tablet map in the order. Tables that have changed since are skipped.
@@ -284,8 +284,8 @@ pub enum Command {
     },
     /// Drops a table without settling its transactions.
     ForceDrop(TableId),
-    /// [`Command::ReplaceTables`] without settling the transactions of the old tables.
-    ForceReplace(Vec<(TableId, String)>),
+    /// [`Command::ReplaceTables`] with the options of a restore.
+    Replace(Replacement),
     /// [`Command::AcceptLoss`] of what a power failure cut off, if that tears no transaction.
     AcceptPowerLoss(AcceptedLoss),
     /// Records the data directory of a server.
@@ -316,9 +316,9 @@ impl Command {
             | Self::BootstrapWithMinimum { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => *version,
-            Self::TabletsClosed { .. }
+            Self::TabletsPrepared { .. }
             | Self::ForceDrop(_)
-            | Self::ForceReplace(_)
+            | Self::Replace(_)
             | Self::AcceptPowerLoss(_)
             | Self::SetDirectory { .. } => ProtocolVersion::V20,
             _ => ProtocolVersion::OLDEST,

@@ -152,6 +152,8 @@ planted::mutants! {
     DROP_WITHOUT_CLOSING = "drop-without-closing",
     /// Coordinator: a tablet counts as closed although it has got another owner.
     CLOSED_FOR_EVER = "closed-for-ever",
+    /// Coordinator: a restored table gets its name although its reserved versions may have reached the old table.
+    NO_SPARE_VERSIONS = "no-spare-versions",
     /// Leader: lets an attempt go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
     /// Leader: counts the room of a draining server as room for a recovery.

@@ -71,6 +71,7 @@ fn samples() -> Samples {
     all.add::<coordinator::Symptom>("Symptom");
     all.add::<coordinator::ShortageKind>("ShortageKind");
     all.add::<coordinator::HeadroomLimit>("HeadroomLimit");
+    all.add::<coordinator::LossKind>("LossKind");
     all.add::<access::Holder>("Holder");
     all.add::<ramkeep_wire::eviction::EvictionPolicy>("EvictionPolicy");
     all.add::<order::Order>("Order");

@@ -13,6 +13,7 @@ use crate::copies::CopyCount;
 use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, ListVersion, LogPosition, MapVersion, ReplicationEpoch, SegmentId, ServerId, TableId,
+    Version,
 };
 use crate::mirror::{MirrorPart, MirrorProgress};
 use crate::moves::Move;
@@ -216,6 +217,13 @@ pub enum OrderCommand {
     },
     /// [`OrderCommand::DropTables`] without waiting for locks and commit records.
     DiscardTables(Vec<TableId>),
+    /// Give no later write to these restored tablets a lower version than the one beside it; bounded as `TakeTablets`.
+    /// The leader repeats the order until that is on the disks.
+    ReserveVersions {
+        tablets: Vec<(TabletGrant, Version)>,
+        /// The version of the tablet map that has these tablets.
+        map: MapVersion,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -323,8 +331,9 @@ pub enum OrderReply {
         /// What all objects took at that time. A heartbeat with another figure outdates the answer.
         taken: u64,
     },
-    /// To `CloseTablets`: the tablets that have no lock or commit record, and will get none.
-    Closed(Vec<TabletGrant>),
+    /// To `CloseTablets`: the tablets that have no lock or commit record, and will get none. To `ReserveVersions`: the
+    /// tablets whose reservation is synced.
+    Prepared(Vec<TabletGrant>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -381,7 +381,7 @@ fn matches_request(request: &Request, answer: Answer) -> Result<Outcome, Error> 
         (request, &answer),
         (Request::CreateTable { .. }, Answer::Table(_))
             | (Request::DropTable { .. }, Answer::Dropped)
-            | (Request::ReplaceTables(_), Answer::Dropped | Answer::Noted)
+            | (Request::Replace(_), Answer::Dropped | Answer::Noted)
             | (Request::ChangeAccess { .. }, Answer::Rights(_))
             | (Request::Servers { .. }, Answer::Servers(_))
             | (

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
-use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, MAX_RENAMED, Refused, Request};
+use ramkeep_wire::coordinator::{
+    AcceptedLoss, Answer, Loss, MAX_RENAMED, Refused, Replacement, Request,
+};
 use ramkeep_wire::indexes::{SortedBy, dotted};
 use ramkeep_wire::plural::count;
 
@@ -82,7 +84,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::ForceDrop(_)
         | Request::RenameTables(_)
         | Request::ReplaceTables(_)
-        | Request::ForceReplace(_) => drop_or_rename(request, state),
+        | Request::Replace(_) => drop_or_rename(request, state),
         Request::AcceptLoss(AcceptedLoss { master, loss }) => {
             format!("accept what is lost of server {master}'s log: {}", describe_loss(loss))
         }
@@ -145,9 +147,9 @@ fn drop_or_rename(request: &Request, state: &State) -> String {
         Request::ForceDrop(table) => {
             format!("drop {}, and accept torn transactions", table_name(*table, state))
         }
-        Request::ForceReplace(names) => {
-            renames(names, state)
-                + ", drop the tables that have those names, and accept torn transactions"
+        Request::Replace(Replacement { names, is_forced, .. }) => {
+            let accepted = if *is_forced { ", accepting torn transactions" } else { "" };
+            renames(names, state) + ", and drop the tables that have those names" + accepted
         }
         _ => unreachable!("this request neither drops nor renames"),
     }

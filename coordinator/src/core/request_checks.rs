@@ -1,7 +1,7 @@
 //! Validates requests: they must be well formed, and their sender must not impersonate another.
 
 use ramkeep_rpc::PeerPrincipal;
-use ramkeep_wire::coordinator::{Domain, Enlist, Refused, Request};
+use ramkeep_wire::coordinator::{Domain, Enlist, Refused, Replacement, Request};
 use ramkeep_wire::indexes::check_index;
 use ramkeep_wire::limits::{MAX_REPLICAS, is_table_name};
 use ramkeep_wire::{Party, ServerId};
@@ -29,7 +29,7 @@ pub(super) fn check_request(request: &Request) -> Result<(), Refused> {
         }
         Request::RenameTables(names)
         | Request::ReplaceTables(names)
-        | Request::ForceReplace(names) => check_renames(names),
+        | Request::Replace(Replacement { names, .. }) => check_renames(names),
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::SetDirectory { path, .. } => check_directory(path),

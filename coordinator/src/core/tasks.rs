@@ -44,6 +44,8 @@ pub(super) enum OrderTask {
     TakeRecovered,
     /// Settle the transactions in tablets whose tables are to be dropped.
     Close,
+    /// Reserve the spare versions of restored tablets.
+    Reserve,
     /// Stop serving some tables.
     Drop,
     /// Learn the server list.
@@ -78,6 +80,7 @@ impl OrderTask {
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
             OrderCommand::CloseTablets { .. } => Some(Self::Close),
+            OrderCommand::ReserveVersions { .. } => Some(Self::Reserve),
             OrderCommand::DropTables(_) | OrderCommand::DiscardTables(_) => Some(Self::Drop),
             OrderCommand::UpdateServers(_) | OrderCommand::ChangeServers(_) => Some(Self::Update),
             OrderCommand::Recover(recovery)
@@ -317,7 +320,11 @@ impl OrderTasks {
             OrderTask::Recover(id) => return recoveries.order(state, server, id),
             OrderTask::Absorb(master) => return Some(OrderCommand::Absorb(master)),
             OrderTask::Update => return Some(OrderCommand::UpdateServers(state.server_list())),
-            OrderTask::Take | OrderTask::TakeRecovered | OrderTask::Close | OrderTask::Drop => {}
+            OrderTask::Take
+            | OrderTask::TakeRecovered
+            | OrderTask::Close
+            | OrderTask::Reserve
+            | OrderTask::Drop => {}
         }
         let batch = self.batches.get_mut(&(server, task))?;
         let limit = MAX_TABLETS_PER_ORDER;
@@ -334,6 +341,14 @@ impl OrderTasks {
             }
             OrderTask::Close => {
                 OrderCommand::CloseTablets { tablets: with_takeovers(), map: state.map_version() }
+            }
+            OrderTask::Reserve => {
+                let due = state
+                    .tables()
+                    .tablets_without_spares()
+                    .map(|(tablet, first)| (grant(tablet), first));
+                let tablets = due.filter(|(range, _)| pieces.contains(range)).collect();
+                OrderCommand::ReserveVersions { tablets, map: state.map_version() }
             }
             OrderTask::TakeRecovered => OrderCommand::TakeRecovered(with_takeovers()),
             _ => OrderCommand::TakeTablets(pieces),
@@ -366,7 +381,7 @@ fn recovered(state: &State, piece: &TabletGrant) -> Option<RecoveredTablet> {
     Some(RecoveredTablet { range: *piece, takeover: takeover_of(tablets, piece)? })
 }
 
-/// The pieces that live servers must take, close or drop.
+/// The pieces that live servers must take, prepare or drop.
 fn pending(state: &State) -> BTreeMap<(ServerId, OrderTask), BTreeSet<TabletGrant>> {
     let mut pending: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let mut add_pending = |server: ServerId, task: OrderTask, piece: TabletGrant| {
@@ -392,6 +407,9 @@ fn pending(state: &State) -> BTreeMap<(ServerId, OrderTask), BTreeSet<TabletGran
     }
     for tablet in state.tablets_to_close() {
         add_pending(tablet.owner, OrderTask::Close, grant(tablet));
+    }
+    for (tablet, _) in state.tables().tablets_without_spares() {
+        add_pending(tablet.owner, OrderTask::Reserve, grant(tablet));
     }
     pending
 }

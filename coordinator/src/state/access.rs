@@ -3,7 +3,7 @@
 //! Masters enforce these rules, and get them with the server list. So each change is a new list.
 
 use ramkeep_wire::TableId;
-use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
+use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::limits::MAX_NAME;
@@ -42,7 +42,33 @@ pub(super) fn change(
     }
     let before = access.clone();
     access.change(change).map_err(Refused::Limit)?;
+    // A revocation also holds for the table that a restore is about to put in this one's place (rule
+    // `restore-revives-no-right`). Only such a table has spare versions.
+    let record = table.and_then(|table| tables.by_id(table));
+    if let Some(successor) = record.and_then(|record| tables.successors.of(&record.table.name))
+        && tables.spares.has(successor)
+        && !change.granted
+    {
+        revoke(access, Scope { table: Some(successor), ..change.scope.clone() }, change.rights);
+    }
     Ok(Changed::List.only_if(*access != before))
+}
+
+/// Revokes each right on `table` that is not granted on `model`. A restore copies the grants itself, so this finds only
+/// the revocations of the last moment.
+pub(super) fn narrow_rights(access: &mut Access, table: TableId, model: TableId) -> Changed {
+    let before = access.clone();
+    for (scope, rights) in before.iter().filter(|(scope, _)| scope.table == Some(table)) {
+        let on_model = Scope { table: Some(model), ..scope.clone() };
+        let granted = before.iter().find(|(other, _)| **other == on_model);
+        revoke(access, scope.clone(), rights.without(granted.map_or(Rights::NONE, |it| it.1)));
+    }
+    Changed::List.only_if(*access != before)
+}
+
+fn revoke(access: &mut Access, scope: Scope, rights: Rights) {
+    let revoked = access.change(&AccessChange { scope, rights, granted: false });
+    revoked.expect("a revocation reaches no limit");
 }
 
 /// Blocks or unblocks the certificates of a holder.

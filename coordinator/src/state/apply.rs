@@ -79,8 +79,8 @@ impl State {
             }
             Command::ForceDrop(_)
             | Command::ReplaceTables(_)
-            | Command::ForceReplace(_)
-            | Command::TabletsClosed { .. } => self.apply_to_drops(command),
+            | Command::Replace(_)
+            | Command::TabletsPrepared { .. } => self.apply_to_drops(command),
             Command::ChangeAccess { by, .. } | Command::SetIndex { by, .. } => {
                 self.run_once(by, true, |state| state.apply_to_tables(command))
             }

@@ -21,12 +21,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ramkeep_wire::coordinator::{Refused, Tablet};
+use ramkeep_wire::coordinator::{Refused, Replacement, Tablet};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
-use super::access::check_admin;
+use super::access::{check_admin, narrow_rights};
 use super::{Changed, State, TableRecord, grant, replacing};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 
@@ -87,10 +87,13 @@ impl State {
         match command {
             Command::DropTable { name, by } => self.drop_table(name, by),
             Command::ForceDrop(table) => self.force_drop(*table),
-            Command::ReplaceTables(names) => self.replace_tables(names, DropMode::Settle),
-            Command::ForceReplace(names) => self.replace_tables(names, DropMode::Force),
-            Command::TabletsClosed { owner, tablets, map } => {
-                self.tablets_closed(*owner, tablets, *map)
+            Command::ReplaceTables(names) => self.replace_tables(names, DropMode::Settle, None),
+            Command::Replace(replacement) => {
+                let mode = if replacement.is_forced { DropMode::Force } else { DropMode::Settle };
+                self.replace_tables(&replacement.names, mode, Some(replacement))
+            }
+            Command::TabletsPrepared { owner, tablets, map } => {
+                self.tablets_prepared(*owner, tablets, *map)
             }
             _ => unreachable!("this command is not about drops"),
         }
@@ -112,7 +115,12 @@ impl State {
             // The command is a repeat.
             None => {}
             Some(record) if self.tables.is_dropping(&record.table.name) => {
+                // A successor whose tablet is down would keep the table listed.
+                if let Some(successor) = self.tables.successors.of(&record.table.name) {
+                    self.tables.spares.forget(successor);
+                }
                 self.end_table(table, DropMode::Force);
+                self.tables.finish_replacing();
                 self.announce(Changed::Map);
             }
             Some(_) => self.begin_removal(table, DropMode::Force)?,
@@ -131,27 +139,35 @@ impl State {
     }
 
     /// Begins a replacement. If it is not complete, the outcome names an old table to wait for.
-    fn replace_tables(&mut self, names: &[(TableId, String)], mode: DropMode) -> CommandOutcome {
+    fn replace_tables(
+        &mut self,
+        names: &[(TableId, String)],
+        mode: DropMode,
+        restore: Option<&Replacement>,
+    ) -> CommandOutcome {
         let check_old = |old: &TableRecord| {
             self.moves.check_droppable(old.table.table)?;
             if mode == DropMode::Settle { self.check_closable(old) } else { Ok(()) }
         };
-        let replacement = replacing::plan(names, &self.tables, check_old)?;
-        let is_new = !replacement.promised.is_empty();
+        let plan = replacing::plan(names, &self.tables, check_old)?;
+        let is_new = !plan.promised.is_empty();
         if is_new {
-            self.tables.successors.promise(replacement.promised);
+            if let Some(restore) = restore {
+                self.prepare_successors(&plan.promised, restore);
+            }
+            self.tables.successors.promise(plan.promised);
             for (name, successor) in self.tables.successors.iter() {
                 if let Some(old) = self.tables.by_name(name) {
                     self.placements.inherit_request(old.table.table, *successor);
                     // A table that is being dropped already is not among the replaced.
-                    if replacement.replaced.contains(&old.table.table) {
+                    if plan.replaced.contains(&old.table.table) {
                         self.predecessors.record(old.table.table, *successor);
                     }
                 }
             }
         }
         let ended = match mode {
-            DropMode::Settle => replacement.replaced,
+            DropMode::Settle => plan.replaced,
             // This includes the tables whose drop has begun earlier, and waits.
             DropMode::Force => {
                 let holders =
@@ -169,8 +185,20 @@ impl State {
         Ok(left.map_or(Applied::Done, |old| Applied::Table(old.table.table)))
     }
 
-    /// Records that an owner has closed these tablets, as they were in version `map` of the tablet map.
-    fn tablets_closed(
+    /// Applies the options of a restore to the tables that take the place of others.
+    fn prepare_successors(&mut self, promised: &[(String, TableId)], restore: &Replacement) {
+        for (name, successor) in promised {
+            let Some(old) = self.tables.by_name(name).map(|old| old.table.table) else { continue };
+            self.tables.spares.add(*successor, restore.versions);
+            if restore.narrows_rights {
+                let changed = narrow_rights(&mut self.access, *successor, old);
+                self.announce(changed);
+            }
+        }
+    }
+
+    /// Records that an owner has prepared these tablets, as they were in version `map` of the tablet map.
+    fn tablets_prepared(
         &mut self,
         owner: ServerId,
         tablets: &[TabletGrant],
@@ -181,12 +209,16 @@ impl State {
             let table = tablet.table;
             let record = self.tables.by_id(table).filter(|record| record.is_unchanged_since(map));
             let Some(count) = record.map(|record| record.table.tablets.len()) else { continue };
+            self.tables.spares.confirm(*tablet);
             let Some(closed) = self.tables.drops.closing.get_mut(&table) else { continue };
             closed.insert(*tablet);
             if closed.len() >= count {
                 self.begin_drop(table);
                 self.announce(Changed::Map);
             }
+        }
+        if self.tables.replaced().next().is_some() && self.tables.finish_replacing() {
+            self.announce(Changed::Map);
         }
         Ok(Applied::Done)
     }

@@ -48,7 +48,7 @@ impl State {
             encode(&self.sizes),
             encode(&self.unsynced_logs),
             encode(&self.predecessors),
-            encode(&self.tables.drops),
+            encode(&(&self.tables.drops, &self.tables.spares)),
             encode(&(&self.losses.records, &self.directories)),
         ]
     }
@@ -79,7 +79,7 @@ impl State {
         state.sizes = take_part(&mut rest)?;
         state.unsynced_logs = take_part(&mut rest)?;
         state.predecessors = take_part(&mut rest)?;
-        state.tables.drops = take_part(&mut rest)?;
+        (state.tables.drops, state.tables.spares) = take_part(&mut rest)?;
         (state.losses.records, state.directories) = take_part(&mut rest)?;
         // Bytes that are left over are a part that this build does not know.
         postcards::decode::<()>(rest)?;

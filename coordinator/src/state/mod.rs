@@ -35,6 +35,7 @@ mod recoveries;
 mod replacing;
 mod servers;
 mod sizes;
+mod spare_versions;
 mod standing;
 mod tables;
 mod together;

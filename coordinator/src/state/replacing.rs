@@ -56,6 +56,11 @@ impl Successors {
         self.0.extend(names);
     }
 
+    /// The table that waits for this name.
+    pub(super) fn of(&self, name: &str) -> Option<TableId> {
+        self.0.get(name).copied()
+    }
+
     pub(super) fn is_promised(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
@@ -81,7 +86,7 @@ impl Successors {
 
 /// What a command changes. A repeated command changes nothing.
 #[derive(Debug, Default)]
-pub(super) struct Replacement {
+pub(super) struct ReplacementPlan {
     /// The names to promise, each with the table that gets it.
     pub(super) promised: Vec<(String, TableId)>,
     /// The tables that have these names, and that are not being dropped yet.
@@ -93,9 +98,9 @@ pub(super) fn plan(
     names: &[(TableId, String)],
     tables: &Tables,
     check_old: impl Fn(&TableRecord) -> Result<(), Refused>,
-) -> Result<Replacement, Refused> {
+) -> Result<ReplacementPlan, Refused> {
     check_renames(names)?;
-    let mut replacement = Replacement::default();
+    let mut replacement = ReplacementPlan::default();
     for (table, name) in names {
         let record = tables.kept(*table)?;
         if record.table.name == *name || tables.successors.0.get(name) == Some(table) {

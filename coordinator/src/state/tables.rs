@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 
 use super::drops::Drops;
 use super::replacing::Successors;
+use super::spare_versions::Spares;
 use super::{Changed, SKIPPED_IDS, Servers};
 use crate::limits::{MAX_MAP_BYTES, RESERVED_TABLETS, TABLE_BYTES, TABLET_BYTES};
 
@@ -73,7 +74,7 @@ impl TableRecord {
     }
 
     /// Whether the table is being dropped, and no owner serves it any more.
-    fn is_released(&self) -> bool {
+    pub(super) fn is_released(&self) -> bool {
         self.dropping.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
@@ -137,6 +138,8 @@ pub struct Tables {
     /// An image stores these apart too.
     #[serde(skip)]
     pub(super) drops: Drops,
+    #[serde(skip)]
+    pub(super) spares: Spares,
 }
 
 impl Tables {
@@ -536,13 +539,19 @@ impl Tables {
     }
 
     /// Removes the replaced tables and renames their successors, once all owners have confirmed the
-    /// drops. Returns whether it did.
+    /// drops, and the spare versions where those are needed. Returns whether it did.
     pub(super) fn finish_replacing(&mut self) -> bool {
         let is_ready = self.replaced().all(TableRecord::is_released);
         planted::hook!(REPLACE_BEFORE_DROP => let is_ready = true);
         if !is_ready {
             return false;
         }
+        if self.tablets_without_spares().next().is_some() {
+            // The leader derives its orders anew when the map's version has risen.
+            self.raise_version();
+            return false;
+        }
+        self.spares = Spares::default();
         let replaced = Vec::from_iter(self.replaced().map(|old| old.table.table));
         replaced.into_iter().for_each(|old| self.remove(old));
         let successors = std::mem::take(&mut self.successors);

@@ -1,7 +1,9 @@
 //! A table is dropped or replaced only when its masters have settled its transactions.
 
 use ramkeep_coordinator::mutants;
-use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::access::{AccessChange, Rights, Scope};
+use ramkeep_wire::coordinator::{Replacement, SpareVersions};
+use ramkeep_wire::{ProtocolVersion, Version};
 
 use super::*;
 
@@ -23,6 +25,17 @@ fn served(state: &mut State, name: &str) -> TableId {
 
 fn close(state: &mut State, owner: ServerId) {
     decide(state, &closed(state, owner));
+}
+
+/// The command of a restore that has reserved its versions at this state.
+fn restore(state: &State, names: &[(TableId, String)], is_forced: bool) -> Command {
+    let versions = SpareVersions { map: state.map_version(), first: Version(77) };
+    Command::Replace(Replacement {
+        names: names.to_vec(),
+        is_forced,
+        narrows_rights: true,
+        versions,
+    })
 }
 
 fn is_dropping(state: &State, table: TableId) -> bool {
@@ -57,7 +70,7 @@ fn safety_a_table_with_a_tablet_that_is_down_goes_only_by_force() {
         assert!(!state.tables().is_dropping("t"));
     }
 
-    for command in [Command::ForceDrop(table), Command::ForceReplace(names)] {
+    for command in [Command::ForceDrop(table), restore(&state, &names, true)] {
         let mut state = state.clone();
         assert_eq!(decide(&mut state, &command), Applied::Table(table));
         assert!(state.is_drop_forced(table));
@@ -98,7 +111,7 @@ fn force_ends_a_drop_or_a_replacement_that_waits() {
     let (mut state, [first, second], table) = cluster();
     let names = vec![(served(&mut state, "new"), "t".to_owned())];
     for waiting in [drop_once("t", None), Command::ReplaceTables(names.clone())] {
-        for force in [Command::ForceDrop(table), Command::ForceReplace(names.clone())] {
+        for force in [Command::ForceDrop(table), restore(&state, &names, true)] {
             let mut state = state.clone();
             decide(&mut state, &waiting);
             crash(&mut state, second);
@@ -106,6 +119,8 @@ fn force_ends_a_drop_or_a_replacement_that_waits() {
             assert!(!is_dropping(&state, table));
             decide(&mut state, &force);
             decide(&mut state, &Command::TablesDropped { owner: first, tables: vec![table] });
+            // This ends the wait for a successor whose tablet is down.
+            decide(&mut state, &Command::ForceDrop(table));
             assert!(state.table(table).is_none(), "{waiting:?}, {force:?}");
         }
     }
@@ -125,7 +140,60 @@ fn a_table_that_is_closing_gets_no_successor() {
     assert_eq!(state.successor_of(table), None);
 }
 
+#[test]
+fn safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions() {
+    for has_changed in [false, true] {
+        let (mut state, servers, old) = cluster();
+        let earlier = state.clone();
+        let new = served(&mut state, "new");
+        let command =
+            restore(if has_changed { &earlier } else { &state }, &[(new, "t".into())], false);
+        decide(&mut state, &command);
+        close_all(&mut state);
+        for owner in servers {
+            assert_eq!(
+                state.tables().tablets_without_spares().count(),
+                0,
+                "the old table is served"
+            );
+            decide(&mut state, &Command::TablesDropped { owner, tables: vec![old] });
+        }
+        let mut state = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap();
+        for (owner, tablet) in grants(&state, new).into_iter().filter(|_| has_changed) {
+            assert_eq!(state.successor_of(old), None);
+            assert_eq!(state.tables().tablets_without_spares().next().unwrap().1, Version(77));
+            let map = state.map_version();
+            decide(&mut state, &Command::TabletsPrepared { owner, tablets: vec![tablet], map });
+        }
+        assert_eq!(state.successor_of(old), Some(new));
+    }
+}
+
+#[test]
+fn a_right_that_is_revoked_during_a_replacement_stays_revoked() {
+    let (mut state, _, old) = cluster();
+    let new = served(&mut state, "new");
+    let scope = |table| Scope { user: Some("ann".into()), table: Some(table) };
+    let change = |table, rights, granted| Command::ChangeAccess {
+        change: AccessChange { scope: scope(table), rights, granted },
+        by: Principal::default(),
+    };
+    let on_new = |state: &State| {
+        state.access().iter().find(|(it, _)| **it == scope(new)).map(|(_, rights)| rights)
+    };
+    for table in [old, new] {
+        decide(&mut state, &change(table, Rights::READ.with(Rights::WRITE), true));
+    }
+    decide(&mut state, &change(old, Rights::WRITE, false));
+    let command = restore(&state, &[(new, "t".into())], false);
+    decide(&mut state, &command);
+    assert_eq!(on_new(&state), Some(Rights::READ));
+    decide(&mut state, &change(old, Rights::READ, false));
+    assert_eq!(on_new(&state), None);
+}
+
 planted::caught! {
+    mutants::NO_SPARE_VERSIONS => safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions,
     mutants::DROP_WITHOUT_CLOSING => safety_a_table_with_a_tablet_that_is_down_goes_only_by_force,
     mutants::CLOSED_FOR_EVER => safety_a_tablet_is_closed_again_by_its_next_owner,
 }

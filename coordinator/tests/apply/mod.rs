@@ -415,7 +415,7 @@ fn tables_are_gone_together_when_their_owners_let_go_of_them_together() {
 fn closed(state: &State, owner: ServerId) -> Command {
     let own = state.tablets_to_close().filter(|tablet| tablet.owner == owner);
     let tablets = own.map(|tablet| range(tablet.table, tablet.first.0, tablet.last.0)).collect();
-    Command::TabletsClosed { owner, tablets, map: state.map_version() }
+    Command::TabletsPrepared { owner, tablets, map: state.map_version() }
 }
 
 /// All owners close the tablets of the tables that are to be dropped.

@@ -26,7 +26,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (1..6_u32).prop_map(|table| Command::ForceDrop(TableId(table))),
         2 => (any_server(), 1..6_u32, any::<u64>()).prop_map(|(owner, table, last)| {
             let tablets = vec![range(TableId(table), 0, last)];
-            Command::TabletsClosed { owner, tablets, map: ramkeep_wire::MapVersion(u64::MAX) }
+            Command::TabletsPrepared { owner, tablets, map: ramkeep_wire::MapVersion(u64::MAX) }
         }),
         3 => (any_server(), 1..6_u32).prop_map(|(owner, table)| Command::TableDropped {
             table: TableId(table),

@@ -52,7 +52,7 @@ impl Session for Orders {
                     OrderReply::Done
                 }
                 OrderCommand::CloseTablets { tablets, .. } => {
-                    OrderReply::Closed(tablets.iter().map(|tablet| tablet.range).collect())
+                    OrderReply::Prepared(tablets.iter().map(|tablet| tablet.range).collect())
                 }
                 OrderCommand::DropTables(_)
                 | OrderCommand::DiscardTables(_)
@@ -74,6 +74,7 @@ impl Session for Orders {
                 | OrderCommand::Unused2
                 | OrderCommand::Unused3
                 | OrderCommand::Unused4
+                | OrderCommand::ReserveVersions { .. }
                 | OrderCommand::WeighMemory(_)
                 | OrderCommand::OfferExcept { .. }
                 | OrderCommand::Mirror(_)

@@ -8,7 +8,7 @@ use ramkeep_wire::order::{
     Order, OrderCommand, OrderReply, RecoveredTablet, RecoveryOrder, TabletGrant,
 };
 use ramkeep_wire::placement::{GrowthLimits, MasterLoad};
-use ramkeep_wire::{LogPosition, ServerId, TableId};
+use ramkeep_wire::{LogPosition, ServerId, TableId, Version};
 
 use super::{ControlPlane, Master, listed};
 use crate::moves::{offer, offer_adopted, offer_hot, sampled_tables, weigh_memory};
@@ -35,10 +35,14 @@ impl Master {
             // The server expands these changes into a full list, because its backup needs that
             // first.
             OrderCommand::ChangeServers(_) => OrderReply::NotReady,
-            // The server answers these.
-            OrderCommand::Mirror(_) | OrderCommand::Checkup(_) | OrderCommand::ReportLoad => {
-                OrderReply::NotReady
-            }
+            // The server answers the first three, and nobody sends the others.
+            OrderCommand::Mirror(_)
+            | OrderCommand::Checkup(_)
+            | OrderCommand::ReportLoad
+            | OrderCommand::Unused1
+            | OrderCommand::Unused2
+            | OrderCommand::Unused3
+            | OrderCommand::Unused4 => OrderReply::NotReady,
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }
@@ -72,16 +76,13 @@ impl Master {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
             OrderCommand::OfferAdopted => OrderReply::Offered(offer_adopted(&self.store)),
-            OrderCommand::Unused1
-            | OrderCommand::Unused2
-            | OrderCommand::Unused3
-            | OrderCommand::Unused4 => OrderReply::NotReady,
             OrderCommand::LimitGrowth(limits) => self.limit_growth(limits),
             OrderCommand::CountCopies => {
                 OrderReply::Copies(count_copies(&control.replication.map, &control.list))
             }
             OrderCommand::Merge(spans) => self.merge(&control, &spans),
             OrderCommand::CloseTablets { tablets, .. } => self.close(&tablets),
+            OrderCommand::ReserveVersions { tablets, .. } => self.reserve(&tablets),
             OrderCommand::DropTables(tables) => self.drop_when_closed(&tables),
             OrderCommand::DiscardTables(tables) => self.discard(&tables),
         }
@@ -112,7 +113,11 @@ impl Master {
     }
 
     fn close(&self, tablets: &[RecoveredTablet]) -> OrderReply {
-        OrderReply::Closed(self.store.close_tablets(tablets))
+        OrderReply::Prepared(self.store.close_tablets(tablets))
+    }
+
+    fn reserve(&self, tablets: &[(TabletGrant, Version)]) -> OrderReply {
+        OrderReply::Prepared(self.store.reserve_and_sync(tablets))
     }
 
     fn drop_when_closed(&self, tables: &[TableId]) -> OrderReply {

@@ -9,7 +9,7 @@ use ramkeep_client::{
 use ramkeep_command_runtime::{CoordinatorClient, Failure};
 use ramkeep_snapshot::restore::{ProbeKey, RestoreHost};
 use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
-use ramkeep_wire::{KeyHasher, ProtocolVersion};
+use ramkeep_wire::{KeyHasher, MapVersion, ProtocolVersion};
 
 /// The cluster of a restore, or of a load that keeps versions.
 pub(crate) struct ClusterHost<'a> {
@@ -57,6 +57,12 @@ impl RestoreHost for ClusterHost<'_> {
 
     async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
         self.coordinators.tables().await
+    }
+
+    async fn map_version(&self) -> Result<MapVersion, Failure> {
+        let mut version = MapVersion(0);
+        self.coordinators.update_tables(&mut version, &mut Vec::new()).await?;
+        Ok(version)
     }
 
     async fn successor(&self, table: TableId) -> Result<Option<TableId>, Failure> {

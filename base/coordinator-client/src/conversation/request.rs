@@ -108,7 +108,9 @@ impl<O: PartialEq> OpenRequest<O> {
     pub(super) fn retry_reason(&self, answer: &Answer) -> Option<String> {
         match answer {
             Answer::Refused(refused @ Refused::NoMaster) => Some(match self.request {
-                Request::DropTable { .. } | Request::ReplaceTables(_) => TABLET_IS_DOWN.to_owned(),
+                Request::DropTable { .. } | Request::ReplaceTables(_) | Request::Replace(_) => {
+                    TABLET_IS_DOWN.to_owned()
+                }
                 _ => refused.to_string(),
             }),
             Answer::Map(_) => None,
@@ -163,7 +165,7 @@ pub fn is_slow(request: &Request) -> bool {
                 | Request::SetQuota { .. } | Request::SetEviction { .. }
                 | Request::ReplaceTables(_)
                 | Request::ForceDrop(_)
-                | Request::ForceReplace(_)
+                | Request::Replace(_)
                 | Request::EnlistAfter { .. }
         )
         // The leader first checks whether the directory's previous server still runs.

@@ -12,6 +12,7 @@ mod headroom;
 mod heartbeat;
 mod loss;
 mod map;
+mod replacement;
 mod request;
 mod servers;
 mod status;
@@ -26,6 +27,7 @@ pub use headroom::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, LossKind, LossRecord, MAX_NAMED_TABLES, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};
+pub use replacement::{Replacement, SpareVersions};
 pub use request::{MAX_RENAMED, Once, Request, Symptom};
 pub use servers::{Enlist, Roles, ServerEntry, ServerList, ServerState};
 pub use status::{

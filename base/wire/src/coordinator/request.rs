@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AcceptedLoss, Enlist, Heartbeat};
+use super::{AcceptedLoss, Enlist, Heartbeat, Replacement};
 use crate::access::{AccessChange, Holder};
 use crate::eviction::EvictionPolicy;
 use crate::ids::{
@@ -253,8 +253,8 @@ pub enum Request {
     /// Drop a table without settling its transactions, which may tear them. It works while tablets are down, and
     /// ends a drop that waits.
     ForceDrop(TableId),
-    /// [`Request::ReplaceTables`], which drops the old tables as [`Request::ForceDrop`] does.
-    ForceReplace(Vec<(TableId, String)>),
+    /// [`Request::ReplaceTables`] with the options of a restore.
+    Replace(Replacement),
     /// The tables and the kind of each accepted loss that `Status` lists.
     LossRecords,
     /// A server names its data directory, so that an operator can find the directory after a crash.
@@ -273,7 +273,7 @@ impl Request {
     pub fn since(&self) -> ProtocolVersion {
         match self {
             Self::ForceDrop(_)
-            | Self::ForceReplace(_)
+            | Self::Replace(_)
             | Self::LossRecords
             | Self::SetDirectory { .. }
             | Self::Directories => ProtocolVersion::V20,
@@ -314,7 +314,7 @@ impl Request {
             | Self::RenameTables(_)
             | Self::ReplaceTables(_)
             | Self::ForceDrop(_)
-            | Self::ForceReplace(_)
+            | Self::Replace(_)
             | Self::BeginMove { .. }
             | Self::SetDraining { .. }
             | Self::SetBalancing(_)

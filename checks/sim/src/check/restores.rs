@@ -28,8 +28,6 @@ pub struct RestoreCounts {
     pub failed: usize,
     /// Transactions that have committed a change of such a table.
     pub commits: usize,
-    /// Versions that name two values, because the reservation of their restore was overtaken.
-    pub excused: usize,
 }
 
 impl RestoreCounts {
@@ -38,17 +36,16 @@ impl RestoreCounts {
         self.renumbered += other.renumbered;
         self.failed += other.failed;
         self.commits += other.commits;
-        self.excused += other.excused;
     }
 }
 
 impl std::fmt::Display for RestoreCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { kept, renumbered, failed, commits, excused } = self;
+        let Self { kept, renumbered, failed, commits } = self;
         write!(
             f,
             "{kept} with saved versions, {renumbered} with fresh ones, and {failed} failed, beside \
-             {commits} commits; {excused} versions were repeated within the known limit"
+             {commits} commits"
         )
     }
 }
@@ -59,9 +56,6 @@ pub struct RestoreHistory {
     sightings: BTreeMap<NamedVersion, BTreeSet<(TableId, Bytes)>>,
     /// The tables that a restore has filled.
     pub restored: BTreeSet<TableId>,
-    /// The restored tables whose reservations may have reached the replaced table after the restore has
-    /// last asked, each with its lowest reserved version. See the limits in `docs/design/snapshots.md`.
-    pub overtaken: BTreeMap<TableId, Version>,
     /// Two counters that differ, although each transaction adds to both.
     pub torn: Option<[i64; 2]>,
     pub counts: RestoreCounts,
@@ -74,7 +68,7 @@ impl RestoreHistory {
 
     /// # Errors
     /// The first violation.
-    pub fn check(&mut self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if let Some(twins) = self.torn {
             return Err(format!("a transaction is torn: its counters are {twins:?}"));
         }
@@ -82,13 +76,9 @@ impl RestoreHistory {
             for (earlier, later) in sightings.iter().zip(sightings.iter().skip(1)) {
                 let table = later.0;
                 let is_promised = table == earlier.0 || self.restored.contains(&table);
-                if earlier.1 == later.1 || !is_promised {
-                    continue;
-                }
-                if self.overtaken.get(&table).is_none_or(|first| what.version < *first) {
+                if earlier.1 != later.1 && is_promised {
                     return Err(format!("{what:?} names two values: {earlier:?} and {later:?}"));
                 }
-                self.counts.excused += 1;
             }
         }
         Ok(())

@@ -114,6 +114,12 @@ impl<L: Clone> ClientSession<L> {
         self.cluster.version()
     }
 
+    /// The version of the tablet map that this session has.
+    #[must_use]
+    pub fn map_version(&self) -> ramkeep_wire::MapVersion {
+        self.cluster.routes().version()
+    }
+
     /// This client's id; 0 until it has a client lease.
     #[must_use]
     pub fn client(&self) -> ClientId {

@@ -143,8 +143,11 @@ impl Coordinator {
                 let taken = recovered.iter().map(|tablet| tablet.range).zip(positions);
                 self.tablets_taken(server, OrderTask::TakeRecovered, taken);
             }
-            (OrderCommand::CloseTablets { map, .. }, OrderReply::Closed(tablets)) => {
-                self.tablets_closed(server, tablets, *map);
+            (OrderCommand::CloseTablets { map, .. }, OrderReply::Prepared(tablets)) => {
+                self.tablets_prepared(server, OrderTask::Close, tablets, *map);
+            }
+            (OrderCommand::ReserveVersions { map, .. }, OrderReply::Prepared(tablets)) => {
+                self.tablets_prepared(server, OrderTask::Reserve, tablets, *map);
             }
             (
                 OrderCommand::DropTables(tables) | OrderCommand::DiscardTables(tables),
@@ -335,15 +338,21 @@ impl Coordinator {
         }
     }
 
-    /// Handles an owner's confirmation that it has closed these tablets of map version `map`.
-    fn tablets_closed(&mut self, owner: ServerId, tablets: Vec<TabletGrant>, map: MapVersion) {
+    /// Handles an owner's confirmation that it has done `task` for these tablets of map version `map`.
+    fn tablets_prepared(
+        &mut self,
+        owner: ServerId,
+        task: OrderTask,
+        tablets: Vec<TabletGrant>,
+        map: MapVersion,
+    ) {
         let pieces = tablets.into_iter().collect();
-        let fresh = self.leader.tasks.confirmed(self.now, owner, OrderTask::Close, &pieces);
+        let fresh = self.leader.tasks.confirmed(self.now, owner, task, &pieces);
         self.dirty = true;
         if !fresh.is_empty() {
             let tablets = fresh.iter().copied().collect();
-            let origin = Origin::Confirmed(owner, OrderTask::Close, fresh);
-            self.propose(&Command::TabletsClosed { owner, tablets, map }, origin);
+            let origin = Origin::Confirmed(owner, task, fresh);
+            self.propose(&Command::TabletsPrepared { owner, tablets, map }, origin);
         }
     }
 

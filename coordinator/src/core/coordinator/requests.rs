@@ -160,7 +160,7 @@ impl Coordinator {
             Request::RenameTables(names) => Command::RenameTables(names),
             Request::ReplaceTables(names) => Command::ReplaceTables(names),
             Request::ForceDrop(table) => Command::ForceDrop(table),
-            Request::ForceReplace(names) => Command::ForceReplace(names),
+            Request::Replace(replacement) => Command::Replace(replacement),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::SetDirectory { server, path } => Command::SetDirectory { server, path },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },

@@ -76,6 +76,7 @@ fn reveals_decisions(command: &OrderCommand) -> bool {
             | OrderCommand::CloseTablets { .. }
             | OrderCommand::DropTables(_)
             | OrderCommand::DiscardTables(_)
+            | OrderCommand::ReserveVersions { .. }
             | OrderCommand::Move(_)
     )
 }

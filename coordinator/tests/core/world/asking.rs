@@ -162,7 +162,7 @@ pub fn done(command: &OrderCommand) -> OrderReply {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
         OrderCommand::CloseTablets { tablets, .. } => {
-            OrderReply::Closed(tablets.iter().map(|tablet| tablet.range).collect())
+            OrderReply::Prepared(tablets.iter().map(|tablet| tablet.range).collect())
         }
         OrderCommand::Checkup(checkup) => crate::healthy_vitals(checkup),
         OrderCommand::Mirror(part) => OrderReply::Mirrored(MirrorProgress {

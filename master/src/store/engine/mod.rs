@@ -40,8 +40,8 @@ use ramkeep_wire::order::LastReport;
 use ramkeep_wire::ram::{RamLimits, segment_limit};
 use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{
-    ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
-    ServerId, TableId, Version,
+    ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, LogPosition, Micros, Secrets,
+    SegmentId, ServerId, TableId, Version,
 };
 
 use crate::index::{Index, IndexWriter};
@@ -157,6 +157,8 @@ pub struct Writer {
     removals: Removals,
     /// The first version of each restored table that has had no ordinary write yet.
     reserved_versions: BTreeMap<TableId, Version>,
+    /// The end of the latest reservation in the log.
+    last_reservation: LogPosition,
     pub(super) deadlines: Deadlines,
     pub(super) evictor: Evictor,
     pub(super) redis_garbage: RedisGarbage,
@@ -248,6 +250,7 @@ impl Store {
                 sweep: Sweep::default(),
                 removals: Removals::default(),
                 reserved_versions: BTreeMap::new(),
+                last_reservation: LogPosition::ZERO,
                 deadlines: Deadlines::default(),
                 evictor: Evictor::new(uses),
                 redis_garbage: RedisGarbage::default(),

@@ -15,12 +15,14 @@
 //! # Invariants
 //! 1. No ordinary write to a table gets a version below its reservation (rule `restore-reuses-no-version`).
 //! 2. The log records a reservation as a safe version. So after a recovery or a move, the next owner
-//!    uses it at once, for all its tables.
+//!    uses it at once, for all its tables. The coordinators then order higher versions
+//!    (`coordinator/src/state/spare_versions.rs`).
 
 use ramkeep_wire::entry::NewEntry;
+use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{LogPosition, TableId, Version};
 
-use super::Writer;
+use super::{Store, Writer};
 use crate::state::RefusedOp;
 
 impl Writer {
@@ -39,6 +41,7 @@ impl Writer {
         let end = self.append(&[NewEntry::SafeVersion(first)], 0, 0)?.end;
         self.log.record_safe_version(first);
         self.reserved_versions.insert(table, first);
+        self.last_reservation = end;
         Ok(end)
     }
 
@@ -51,5 +54,29 @@ impl Writer {
         {
             self.log.raise_safe_version(first);
         }
+    }
+}
+
+impl Store {
+    /// Reserves for each of these tablets the versions from the one beside it on. Returns the served tablets whose
+    /// reservation is synced, and requests that sync.
+    pub fn reserve_and_sync(&self, tablets: &[(TabletGrant, Version)]) -> Vec<TabletGrant> {
+        let mut writer = self.writer();
+        let served = self.tablets();
+        let may_append = self.write_refusal().is_none();
+        let mut reserved = Vec::new();
+        for &(range, first) in tablets {
+            if served.owns_range(range.table, range.first, range.last)
+                && (first <= writer.first_version_of(range.table)
+                    || (may_append && writer.reserve_versions(range.table, first).is_ok()))
+            {
+                reserved.push(range);
+            }
+        }
+        if self.durability().synced_position() < writer.last_reservation {
+            self.durability().await_sync(writer.log.appended_position());
+            reserved.clear();
+        }
+        reserved
     }
 }

@@ -88,6 +88,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     (Ok(()), OrderCommand::ReportLoad) if let Some(plane) = &enlisted.plane => {
                         OrderReply::Load(plane.master().load(self.busy_percent))
                     }
+                    (Ok(()), OrderCommand::ReserveVersions { .. }) => {
+                        // The order appends to the log, and asks for a sync.
+                        self.outbox.request_replication();
+                        enlisted.handle_order(now, order)
+                    }
                     (Ok(()), _) => enlisted.handle_order(now, order),
                 };
                 let reply = postcards::encode(&reply);
@@ -304,6 +309,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         OrderCommand::TakeTablets(_)
         | OrderCommand::TakeRecovered(_)
         | OrderCommand::CloseTablets { .. }
+        | OrderCommand::ReserveVersions { .. }
         | OrderCommand::Move(_)
         | OrderCommand::Offer { .. }
         | OrderCommand::OfferHot { .. }

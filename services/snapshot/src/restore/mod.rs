@@ -11,7 +11,7 @@ mod masters;
 mod plan;
 
 use ramkeep_wire::coordinator::MappedTable;
-use ramkeep_wire::{KeyHasher, TableId, Version};
+use ramkeep_wire::{KeyHasher, MapVersion, TableId, Version};
 
 pub use self::history::TableHistory;
 pub use self::masters::{MasterVersions, ProbeKey};
@@ -31,6 +31,9 @@ pub trait RestoreHost {
 
     /// The tables, with every change that was decided before this call.
     async fn tables(&self) -> Result<Vec<MappedTable>, Self::Error>;
+
+    /// A version of the tablet map that includes no change from after this call.
+    async fn map_version(&self) -> Result<MapVersion, Self::Error>;
 
     /// The table that has replaced `table`, directly or through others.
     async fn successor(&self, table: TableId) -> Result<Option<TableId>, Self::Error>;

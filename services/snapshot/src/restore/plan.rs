@@ -15,6 +15,8 @@
 
 use std::collections::BTreeSet;
 
+use ramkeep_wire::coordinator::SpareVersions;
+use ramkeep_wire::limits::{MAX_RESTORED_VERSION, VERSION_STEP};
 use ramkeep_wire::{TableId, Version};
 
 use super::{MasterVersions, RestoreHost, TableHistory};
@@ -107,13 +109,14 @@ impl<'a> VersionPlan<'a> {
         self.fresh.filter(|_| self.renumbered.contains(&staged))
     }
 
-    /// Reserves the versions of later writes, and returns the lowest. Call it when all objects are written.
+    /// Reserves the versions of later writes, and returns spare ones above them. Call it when all objects are written.
     /// `until_synced` waits until all that the masters have acknowledged would outlive a power failure.
     pub async fn reserve_and_sync<H: RestoreHost>(
         &self,
         host: &H,
         until_synced: impl AsyncFn() -> Result<(), H::Error>,
-    ) -> Result<Version, H::Error> {
+    ) -> Result<SpareVersions, H::Error> {
+        let map = host.map_version().await?;
         let masters = MasterVersions(host);
         let staged = self.tables.iter().map(|table| table.staged).collect();
         let fresh = match self.fresh {
@@ -128,7 +131,9 @@ impl<'a> VersionPlan<'a> {
             // tables, perhaps also for a replaced one.
             highest = self.highest_of_replaced(host).await?;
             if highest < first {
-                return Ok(first);
+                // The old table can jump to the reservation, and by one more step if a loss is accepted.
+                let first = Version((first.0 + 2 * VERSION_STEP).min(MAX_RESTORED_VERSION));
+                return Ok(SpareVersions { map, first });
             }
         }
         Err(H::error(

@@ -4,7 +4,7 @@ use ramkeep_client::TableId;
 use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::restore::{PlannedTable, TableHistory, VersionPlan};
 use ramkeep_snapshot::shell::Contents;
-use ramkeep_wire::coordinator::MappedTable;
+use ramkeep_wire::coordinator::{MappedTable, SpareVersions};
 
 use super::capacity::MastersNeeded;
 use super::fronts::RestoredCollections;
@@ -25,6 +25,8 @@ pub(super) struct FilledTables<'a> {
     pub(super) collections: RestoredCollections,
     /// The future names of the tables whose objects have a fresh version, and not their saved ones.
     pub(super) renumbered: Vec<String>,
+    /// `None` if there are no tables.
+    pub(super) spare_versions: Option<SpareVersions>,
 }
 
 /// What the filling of one restore needs.
@@ -68,7 +70,13 @@ impl<'a> Filling<'_, 'a> {
         let mut collections = RestoredCollections::new(&tables);
         let Some(StagedTable { table: handle, .. }) = tables.first() else {
             let written = RestoreTotals::default();
-            return Ok(Some(FilledTables { tables, written, collections, renumbered: Vec::new() }));
+            return Ok(Some(FilledTables {
+                tables,
+                written,
+                collections,
+                renumbered: Vec::new(),
+                spare_versions: None,
+            }));
         };
         let host =
             ClusterHost { client: &target.client, coordinators: &target.coordinators, handle };
@@ -82,14 +90,15 @@ impl<'a> Filling<'_, 'a> {
         indexes::restore(target, &tables).await?;
         let written = objects::write(target, contents, &tables, &plan, &mut collections).await?;
         let until_synced = async || disks::until_synced(target).await;
-        plan.reserve_and_sync(&host, until_synced).await.map_err(explain)?;
+        let spare_versions =
+            Some(plan.reserve_and_sync(&host, until_synced).await.map_err(explain)?);
         // Without `--replace`, a table that has taken a name makes the rename fail.
         if options.replace && !options.keep_versions && plan.is_outdated(&host).await? {
             return Ok(None);
         }
         let fresh = tables.iter().filter(|it| plan.fresh_version_of(it.table.id()).is_some());
         let renumbered = fresh.map(|staged| staged.wanted.name.to_owned()).collect();
-        Ok(Some(FilledTables { tables, written, collections, renumbered }))
+        Ok(Some(FilledTables { tables, written, collections, renumbered, spare_versions }))
     }
 
     fn planned(&self, staged: &StagedTable<'a>) -> PlannedTable<'a> {

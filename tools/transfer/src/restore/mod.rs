@@ -46,7 +46,7 @@ use ramkeep_snapshot::shell::{
     Contents, Error as SnapshotError, Label, Location, Manifest, SavedTable, choose, is_staging,
 };
 use ramkeep_wire::ClusterId;
-use ramkeep_wire::coordinator::MappedTable;
+use ramkeep_wire::coordinator::{MappedTable, Replacement};
 use ramkeep_wire::limits::is_table_name;
 
 use self::choice::Alternatives;
@@ -176,9 +176,15 @@ impl RestoreOptions {
             }
         };
         let ReadyTables { filled, mut with_present_rights, has_cluster_rights } = ready;
-        let FilledTables { tables, written, collections, mut renumbered } = filled;
+        let FilledTables { tables, written, collections, mut renumbered, spare_versions } = filled;
+        let replacement = spare_versions.map(|versions| Replacement {
+            names: Vec::new(),
+            is_forced: self.accept_torn_transactions,
+            narrows_rights: !with_present_rights.is_empty(),
+            versions,
+        });
         // A request to stop is not heeded here: it could leave only some tables renamed.
-        let left_out = match staging.publish(tables, self).await {
+        let left_out = match staging.publish(tables, replacement.filter(|_| self.replace)).await {
             Ok(left_out) => left_out,
             Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
         };

@@ -15,10 +15,10 @@ use ramkeep_client::{Error, Table, TableId};
 use ramkeep_command_runtime::Failure;
 use ramkeep_command_runtime::dropping::refusal_to_drop;
 use ramkeep_snapshot::shell::{StagingName, is_staging};
-use ramkeep_wire::coordinator::{MAX_RENAMED, MappedTable, Request};
+use ramkeep_wire::coordinator::{MAX_RENAMED, MappedTable, Replacement, Request};
 
 use super::capacity::MastersNeeded;
-use super::{RestoreOptions, TargetCluster, WantedTable, holder_of};
+use super::{TargetCluster, WantedTable, holder_of};
 use crate::cluster_host::has_forced_drops;
 use crate::{StopRequests, unless_stopped};
 
@@ -113,17 +113,18 @@ impl<'a> Staging<'a> {
         all.buffered(MAX_CONCURRENT_TABLES).try_collect().await
     }
 
-    /// Gives the tables their names. With `--replace`, drops those that had them. Returns the optional
+    /// Gives the tables their names. With a `replacement`, whose names are left empty, drops those that had them.
+    /// Returns the optional
     /// tables that are left out, because a front has taken their names meanwhile.
     pub(super) async fn publish(
         &self,
         mut tables: Vec<StagedTable<'a>>,
-        options: &RestoreOptions,
+        replacement: Option<Replacement>,
     ) -> Result<Vec<&'a WantedTable<'a>>, Failure> {
         let _step = self.target.observer.step("naming the tables");
         let mut left_out = Vec::new();
         self.has_requested_rename.set(true);
-        while let Err(failure) = self.rename(&tables, options).await {
+        while let Err(failure) = self.rename(&tables, replacement.as_ref()).await {
             let Some(index) = self.find_superseded(&tables).await else {
                 return Err(failure);
             };
@@ -191,19 +192,20 @@ impl<'a> Staging<'a> {
     async fn rename(
         &self,
         tables: &[StagedTable<'a>],
-        options: &RestoreOptions,
+        replacement: Option<&Replacement>,
     ) -> Result<(), Failure> {
         let coordinators = &self.target.coordinators;
-        let is_forced = options.accept_torn_transactions && has_forced_drops(coordinators);
         for group in tables.chunks(MAX_RENAMED) {
             let names = group.iter().map(StagedTable::with_name).collect();
-            let request = match options.replace {
-                true if is_forced => Request::ForceReplace(names),
-                true => Request::ReplaceTables(names),
-                false => Request::RenameTables(names),
+            let request = match replacement {
+                Some(options) if has_forced_drops(coordinators) => {
+                    Request::Replace(Replacement { names, ..*options })
+                }
+                Some(_) => Request::ReplaceTables(names),
+                None => Request::RenameTables(names),
             };
             if let Err(failure) = coordinators.ask(&request).await {
-                let is_settling = matches!(request, Request::ReplaceTables(_));
+                let is_settling = replacement.is_some_and(|options| !options.is_forced);
                 let refusal = if is_settling { self.find_refusal(group).await } else { None };
                 let failure = refusal.unwrap_or(failure);
                 return Err(failure.within("cannot give the restored tables their names").because(

@@ -209,6 +209,10 @@ impl SimHost {
         Ok(self.state().session.tables().to_vec())
     }
 
+    pub(crate) fn map_version(&self) -> ramkeep_wire::MapVersion {
+        self.state().session.map_version()
+    }
+
     /// Waits for a map with all that was decided before.
     async fn refresh_map(&self, deadline: Micros) -> Result<(), Error> {
         let number = self.state().session.refresh_map();

@@ -1,21 +1,18 @@
 //! The simulated cluster, as the decisions of a restore see it.
 
-use std::cell::RefCell;
 use std::time::SystemTime;
 
 use ramkeep_client::{AnyOperation, Error, NewValue, Outcome, RestoredObject};
 use ramkeep_resp::core::FrontHost;
 use ramkeep_snapshot::restore::{ProbeKey, RestoreHost};
 use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
-use ramkeep_wire::{KeyHasher, TableId, Version};
+use ramkeep_wire::{KeyHasher, MapVersion, TableId, Version};
 
 use crate::node::SimHost;
 
 /// The operator's access to the cluster.
 pub(super) struct OperatorHost {
     pub(super) host: SimHost,
-    /// The result of the last call of `tables`.
-    pub(super) last_map: RefCell<Vec<MappedTable>>,
 }
 
 impl OperatorHost {
@@ -54,9 +51,12 @@ impl RestoreHost for OperatorHost {
     }
 
     async fn tables(&self) -> Result<Vec<MappedTable>, Error> {
-        let tables = self.host.tables().await?;
-        self.last_map.replace(tables.clone());
-        Ok(tables)
+        self.host.tables().await
+    }
+
+    async fn map_version(&self) -> Result<MapVersion, Error> {
+        self.host.tables().await?;
+        Ok(self.host.map_version())
     }
 
     async fn successor(&self, table: TableId) -> Result<Option<TableId>, Error> {

@@ -1,13 +1,12 @@
 //! The operator who saves, drops and restores tables, in the order of the steps of `snapshot restore`.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ramkeep_client::{AnyOperation, Error, NewValue, Object, RestoredObject};
 use ramkeep_resp::core::{FrontHost, HostTransaction};
 use ramkeep_snapshot::restore::{PlannedTable, RestoreHost, TableHistory, VersionPlan};
-use ramkeep_wire::coordinator::{MappedTable, Request, TabletState};
+use ramkeep_wire::coordinator::{Replacement, Request};
 use ramkeep_wire::{TableId, Version};
 
 use super::host::OperatorHost;
@@ -46,7 +45,7 @@ pub async fn operate(host: SimHost, workload: Rc<RestoreWorkload>) {
     };
     let mut operator = RestoreOperator {
         snapshots: vec![SavedObjects { source: None, objects: KEYS.map(foreign).into() }],
-        cluster: OperatorHost { host: host.clone(), last_map: RefCell::default() },
+        cluster: OperatorHost { host: host.clone() },
         workload,
         restores: 0,
     };
@@ -127,21 +126,21 @@ impl RestoreOperator {
             pause(host, MAX_SYNC_WAIT).await;
             Ok(())
         };
-        let first = plan.reserve_and_sync(cluster, until_synced).await?;
-        let last_asked = cluster.last_map.take();
+        let versions = plan.reserve_and_sync(cluster, until_synced).await?;
         if plan.is_outdated(cluster).await? {
             return Err(OperatorHost::error("another table has taken the name"));
         }
-        host.log(format_args!("restores {name} as {staged:?}, at {fresh:?}, then from {first}"));
+        host.log(format_args!("restores {name} as {staged:?}, at {fresh:?}, with {versions:?}"));
 
-        // Until the map shows otherwise, a tablet may have changed its owner during the replacement.
-        self.workload.history.borrow_mut().overtaken.insert(staged, first);
-        host.ask(Request::ReplaceTables(vec![(staged, name.to_owned())])).await?;
-        let is_undisturbed = have_same_owners(&last_asked, &cluster.tables().await?);
+        let names = vec![(staged, name.to_owned())];
+        host.ask(Request::Replace(Replacement {
+            names,
+            is_forced: false,
+            narrows_rights: true,
+            versions,
+        }))
+        .await?;
         let mut history = self.workload.history.borrow_mut();
-        if is_undisturbed {
-            history.overtaken.remove(&staged);
-        }
         match fresh {
             Some(_) => history.counts.renumbered += 1,
             None => history.counts.kept += 1,
@@ -164,17 +163,4 @@ impl RestoreOperator {
         let results = self.cluster.host.run_all(&table, saved.objects.len(), restore).await;
         results.into_iter().try_for_each(|result| result.map(drop))
     }
-}
-
-/// Whether no tablet was changing its owner in the `earlier` map, and none has changed it since.
-fn have_same_owners(earlier: &[MappedTable], later: &[MappedTable]) -> bool {
-    earlier.iter().all(|table| {
-        let is_settled = |state| matches!(state, TabletState::Normal | TabletState::Dropping);
-        let same = later.iter().find(|other| other.table == table.table);
-        let owners = |table: &MappedTable| {
-            Vec::from_iter(table.tablets.iter().map(|tablet| (tablet.first, tablet.owner)))
-        };
-        table.tablets.iter().all(|tablet| is_settled(tablet.state))
-            && same.is_none_or(|same| owners(same) == owners(table))
-    })
 }
