@@ -19,6 +19,7 @@ mod links;
 mod losses;
 mod machines;
 mod moves;
+mod overfilled;
 mod paths;
 mod placement;
 mod power;
@@ -103,6 +104,8 @@ macro_rules! with_scenarios {
             recovery::safety_a_damaged_copy_of_a_living_master_is_replaced,
             recovery::safety_what_a_recovery_master_owns_is_durable,
             recovery::safety_a_plan_outlives_leaders,
+            overfilled::recovery_what_fits_comes_back_and_a_new_server_takes_the_rest,
+            overfilled::recovery_an_eviction_makes_room_for_the_rest,
             recovery::safety_a_loss_is_accepted_only_as_a_whole,
             recovery::safety_a_lost_tail_does_not_grow_while_backups_are_silent,
             recovery::safety_what_an_abandoned_try_left_does_not_count,
