@@ -97,7 +97,7 @@ async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     for master in adopted(&status) {
         text += &format!("the data of server {master} is being copied; see `ramkeep status`\n");
     }
-    text += &notes(&status, &cut, true);
+    text += &notes(&status, &coordinators.absent_directories().await?, &cut);
     Ok(output.line(text.trim_end(), &json)?)
 }
 

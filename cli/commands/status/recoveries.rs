@@ -46,12 +46,16 @@ fn missing_data(
     ways.map(|way| way.to_string()).collect()
 }
 
-/// What `recovery list` says about the data that is missing. With `all`, it adds what was given up of each log.
-pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> String {
-    let accepted = status.losses.iter().filter(|_| all).map(|accepted| {
+/// What `recovery list` says about the data that is missing, and about what was given up of each log.
+pub(crate) fn notes(
+    status: &ClusterStatus,
+    directories: &[(ServerId, String)],
+    cut: &[PowerLoss],
+) -> String {
+    let accepted = status.losses.iter().map(|accepted| {
         format!("Given up from server {}'s log: {}\n", accepted.master, describe(&accepted.loss))
     });
-    missing_data(status, &[], cut) + &String::from_iter(accepted)
+    missing_data(status, directories, cut) + &String::from_iter(accepted)
 }
 
 /// What an operator can do about the recoveries that are stuck.
