@@ -428,6 +428,26 @@ impl Totals {
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         let [committed, aborted, unknown] = self.attempts;
         println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
+        self.print_switches();
+        println!("faults: {:?}", self.faults);
+        self.print_cuts();
+        let power = &self.power;
+        if !power.stops.is_empty() {
+            println!(
+                "power failures: {:?}; {} at a chosen moment; {} machines never came back; \
+                 {} logs lost acknowledged writes",
+                power.stops, power.aimed, power.scrapped, power.tails
+            );
+        }
+        self.print_crash_points();
+        println!(
+            "{seconds:.1} s with {jobs} jobs: {rate:.2} seeds/s per core, {:.0} per core-hour",
+            rate * 3600.0
+        );
+    }
+
+    /// Prints the counts of the workloads that only some runs have.
+    fn print_switches(&self) {
         if self.restores != RestoreCounts::default() {
             println!("restores: {}", self.restores);
         }
@@ -446,21 +466,6 @@ impl Totals {
         if self.degraded > 0 {
             println!("degraded: {} seeds", self.degraded);
         }
-        println!("faults: {:?}", self.faults);
-        self.print_cuts();
-        let power = &self.power;
-        if !power.stops.is_empty() {
-            println!(
-                "power failures: {:?}; {} at a chosen moment; {} machines never came back; \
-                 {} logs lost acknowledged writes",
-                power.stops, power.aimed, power.scrapped, power.tails
-            );
-        }
-        self.print_crash_points();
-        println!(
-            "{seconds:.1} s with {jobs} jobs: {rate:.2} seeds/s per core, {:.0} per core-hour",
-            rate * 3600.0
-        );
     }
 
     fn print_crash_points(&self) {

@@ -66,6 +66,11 @@ fn replay(
     let mut durable = Duration::ZERO;
     let mut cleaning = Duration::ZERO;
     let mut fetching = Duration::ZERO;
+    let wait = |timeout, lap: &mut dyn FnMut() -> Duration| {
+        plane.unsent().wake();
+        std::thread::park_timeout(timeout);
+        lap()
+    };
     let mut has_measured = false;
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
         send_if_enough(plane, &mut sent);
@@ -82,21 +87,9 @@ fn replay(
                     ramkeep_memory::release_free_heap();
                 }
             }
-            ReplayerStatus::WaitsForBackups => {
-                plane.unsent().wake();
-                std::thread::park_timeout(DURABLE_WAIT);
-                durable += lap();
-            }
-            ReplayerStatus::WaitsForCleaner => {
-                plane.unsent().wake();
-                std::thread::park_timeout(DURABLE_WAIT);
-                cleaning += lap();
-            }
-            ReplayerStatus::WaitsForSegments => {
-                plane.unsent().wake();
-                std::thread::park_timeout(IDLE_WAIT);
-                fetching += lap();
-            }
+            ReplayerStatus::WaitsForBackups => durable += wait(DURABLE_WAIT, &mut lap),
+            ReplayerStatus::WaitsForCleaner => cleaning += wait(DURABLE_WAIT, &mut lap),
+            ReplayerStatus::WaitsForSegments => fetching += wait(IDLE_WAIT, &mut lap),
             ReplayerStatus::Finished(_) => {
                 shell.timer.wake();
                 plane.unsent().wake();

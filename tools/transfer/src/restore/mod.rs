@@ -138,15 +138,13 @@ impl RestoreOptions {
         let chosen = choose(&location, self.snapshot.as_deref()).await;
         let (label, manifest) = chosen.map_err(failure)?;
         let alternatives = Alternatives::find(self, &location, &manifest).await?;
-        let wanted = self.wanted(&label, &manifest);
-        let wanted = wanted.map_err(|failure| alternatives.advise(failure))?;
+        let wanted = self.wanted(&label, &manifest).map_err(|why| alternatives.advise(why))?;
         alternatives.check_tables(&label, wanted.len())?;
         let target = TargetCluster::connect(connect, observer).await?;
         alternatives.check_cluster(&label, &manifest, &target, self.replace)?;
         let existing = target.coordinators.tables().await?;
-        let (kept, wanted): (Vec<_>, Vec<_>) = wanted
-            .into_iter()
-            .partition(|table| table.is_optional && holder_of(table, &existing).is_some());
+        let stays = |it: &WantedTable<'_>| it.is_optional && holder_of(it, &existing).is_some();
+        let (kept, wanted): (Vec<_>, Vec<_>) = wanted.into_iter().partition(stays);
         self.check_names(&target, &wanted, &existing)?;
         let contents = read(&target, &location, &manifest, &wanted).await?;
         alternatives.check_objects(&label, contents.usage().objects)?;
@@ -168,29 +166,21 @@ impl RestoreOptions {
             };
             self.prepare(&filling, &manifest).await
         };
-        let ready = match unless_stopped(&mut stops, prepare).await {
+        let ready = unless_stopped(&mut stops, prepare).await;
+        let ready = match ready.map_err(|failure| failure.because("no table is restored")) {
             Ok(ready) => ready,
-            Err(failure) => {
-                let failure = failure.because("no table is restored");
-                return Err(staging.abandon(failure, &mut stops).await);
-            }
+            Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
         };
+        let replacement = self.replacement(&ready);
         let ReadyTables { filled, mut with_present_rights, has_cluster_rights } = ready;
-        let FilledTables { tables, written, collections, mut renumbered, spare_versions } = filled;
-        let replacement = spare_versions.map(|versions| Replacement {
-            names: Vec::new(),
-            is_forced: self.accept_torn_transactions,
-            narrows_rights: !with_present_rights.is_empty(),
-            versions,
-        });
+        let FilledTables { tables, written, collections, mut renumbered, .. } = filled;
         // A request to stop is not heeded here: it could leave only some tables renamed.
-        let left_out = match staging.publish(tables, replacement.filter(|_| self.replace)).await {
+        let left_out = match staging.publish(tables, replacement).await {
             Ok(left_out) => left_out,
             Err(failure) => return Err(staging.abandon(failure, &mut stops).await),
         };
         staging.keep_together(&left_out, is_own_snapshot).await;
-        let mut names = Vec::from_iter(wanted.iter().map(|table| table.name.to_owned()));
-        names.retain(|name| left_out.iter().all(|table| table.name != *name));
+        let names = restored_names(&wanted, &left_out);
         with_present_rights.retain(|name| names.contains(name));
         renumbered.retain(|name| names.contains(name));
         collections.register(&target).await;
@@ -205,6 +195,16 @@ impl RestoreOptions {
             renumbered,
             with_present_rights,
             has_cluster_rights,
+        })
+    }
+
+    /// The options of `--replace` for the coordinators. `None` if the tables are only renamed.
+    fn replacement(&self, ready: &ReadyTables<'_>) -> Option<Replacement> {
+        Some(Replacement {
+            names: Vec::new(),
+            is_forced: self.accept_torn_transactions,
+            narrows_rights: !ready.with_present_rights.is_empty(),
+            versions: ready.filled.spare_versions.filter(|_| self.replace)?,
         })
     }
 
@@ -388,4 +388,12 @@ async fn read<'a>(
         SnapshotError::Damaged { .. } => failure(error).because(advice),
         _ => failure(error).because("the cluster is unchanged"),
     })
+}
+
+fn restored_names(wanted: &[WantedTable<'_>], left_out: &[&WantedTable<'_>]) -> Vec<String> {
+    let names = wanted.iter().map(|table| table.name);
+    names
+        .filter(|name| left_out.iter().all(|table| table.name != *name))
+        .map(str::to_owned)
+        .collect()
 }
