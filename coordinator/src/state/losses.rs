@@ -23,6 +23,7 @@ use crate::limits::LOSSES_KEPT;
 
 /// The accepted losses, by master. Ids grow, so the oldest come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Losses {
     by_master: BTreeMap<ServerId, Loss>,
     /// A later part of the image.

@@ -180,7 +180,7 @@ impl Coordinator {
                 }
             }
             (OrderCommand::Checkup(checkup), reply) => {
-                self.checkup_answered(server, checkup, reply)
+                self.checkup_answered(server, checkup, reply);
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
