@@ -33,7 +33,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptPowerLossArgs {
     /// Absent servers to go on without. A transaction may then lose only some of its changes
-    #[arg(long, value_name = "SERVERS", value_delimiter = ',')]
+    #[arg(long, env = "RAMKEEP_POWER_LOSS_DEAD", value_name = "SERVERS", value_delimiter = ',')]
     dead: Vec<u64>,
     /// How long to wait for absent servers that --dead does not name
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::duration)]

@@ -233,6 +233,7 @@ impl World {
             })),
             Request::CreateTable { name, .. } => Answer::Table(self.create(name)),
             Request::DropTable { name, .. } => self.drop_table(&name),
+            Request::Successor(_) => Answer::Successor(None),
             Request::OpenClientLease { .. } => {
                 self.clients += 1;
                 let lease = LeaseSecret::default().lease(ClientId(self.clients));

@@ -64,7 +64,7 @@ impl Run {
         else {
             return;
         };
-        let mut history = workload.history.borrow_mut();
+        let history = workload.history.borrow();
         let verdict = history.check();
         self.report.restores = history.counts;
         // An accepted loss can tear a transaction, and can hide a master's versions from a restore.

@@ -87,7 +87,7 @@ pub async fn use_tables(host: SimHost, workload: Rc<RestoreWorkload>) {
 
 async fn use_one_table(host: &SimHost, workload: &RestoreWorkload) -> Result<(), Error> {
     let ledger = open(host, LEDGER).await?.id;
-    let table = open(host, *pick(host, &NAMES)).await?;
+    let table = open(host, pick::<&str>(host, &NAMES)).await?;
     for _ in 0..OPERATIONS {
         pause(host, MAX_PAUSE).await;
         let key = *pick(host, &KEYS);
