@@ -123,7 +123,7 @@ fn answer_as_leader(request: Request) -> Answer {
             settings: Settings { replicas: 0, ..default_settings() },
             list: ServerList::default(),
         },
-        Request::Heartbeat(_) => Answer::Heard {
+        Request::Heartbeat(_) | Request::HeartbeatWithAccount(..) => Answer::Heard {
             list: None,
             lease_us: 200_000,
             ended: EndedClients::default(),

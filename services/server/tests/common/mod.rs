@@ -65,7 +65,7 @@ impl Leader {
                 settings: self.settings.clone(),
                 list: self.list.clone(),
             },
-            Request::Heartbeat(report) => {
+            Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) => {
                 assert_eq!(report.server, self.server);
                 Answer::Heard {
                     list: None,

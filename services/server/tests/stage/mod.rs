@@ -262,12 +262,14 @@ impl Stage {
                 settings: self.settings.clone(),
                 list: self.list.clone(),
             },
-            (None, Request::Heartbeat(report)) => Answer::Heard {
-                list: (report.list != self.list.version).then(|| self.list.clone()),
-                lease_us: 0,
-                ended: EndedClients::default(),
-                over: Vec::new(),
-            },
+            (None, Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _)) => {
+                Answer::Heard {
+                    list: (report.list != self.list.version).then(|| self.list.clone()),
+                    lease_us: 0,
+                    ended: EndedClients::default(),
+                    over: Vec::new(),
+                }
+            }
             (None, Request::RecordEpoch { .. }) => Answer::EpochRecorded,
             (None, _) => Answer::Noted,
         };
@@ -349,7 +351,7 @@ impl Stage {
     pub(crate) fn take_reports(&mut self) -> Vec<Heartbeat> {
         let requests = std::mem::take(&mut self.requests);
         let reports = requests.into_iter().filter_map(|request| match request {
-            Request::Heartbeat(report) => Some(report),
+            Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) => Some(report),
             _ => None,
         });
         reports.collect()

@@ -110,7 +110,7 @@ fn both_sides_know_each_other_in_the_end() {
 
 #[test]
 fn each_side_learns_the_newest_version_of_the_other() {
-    for (ours, theirs) in [(19, 19), (18, 19), (19, 18), (19, 20)] {
+    for (ours, theirs) in [(20, 20), (19, 20), (20, 19), (20, 21)] {
         let connecting = caller().speaking(ProtocolVersion(ours));
         let accepting = listener().speaking(ProtocolVersion(theirs));
         let learned = shake(&connecting, server(7), &accepting).map(|end| end.unwrap().version.0);
