@@ -141,6 +141,13 @@ impl<'a> RestoredObject<'a> {
         let is_first = true;
         Self { is_first, ..self }
     }
+
+    /// The same object, which has expired in 1970. A master takes it as a marker that reserves versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_marker(self) -> Self {
+        Self { deadline: Some(Duration::ZERO), ..self }
+    }
 }
 
 impl<'a> AnyOperation<'a> {

@@ -1,7 +1,5 @@
 //! Carries out the requests with which `ramkeep_snapshot::restore` chooses and reserves versions.
 
-use std::time::SystemTime;
-
 use ramkeep_client::internal::run_all;
 use ramkeep_client::{
     AnyOperation, Client, Error, NewValue, Outcome, RestoredObject, Table, TableId, Version,
@@ -89,7 +87,7 @@ impl RestoreHost for ClusterHost<'_> {
         keys: &[ProbeKey],
         version: Version,
     ) -> Vec<Result<Option<Version>, Failure>> {
-        let marker = empty_object(version).expiring_at(SystemTime::UNIX_EPOCH);
+        let marker = empty_object(version).into_marker();
         let answers = self.restore_each(keys, marker).await.into_iter();
         Vec::from_iter(answers.map(|answer| match answer {
             Ok(Outcome::Written(version)) => Ok(Some(version)),

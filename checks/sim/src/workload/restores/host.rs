@@ -1,7 +1,5 @@
 //! The simulated cluster, as the decisions of a restore see it.
 
-use std::time::SystemTime;
-
 use ramkeep_client::{AnyOperation, Error, NewValue, Outcome, RestoredObject};
 use ramkeep_resp::core::FrontHost;
 use ramkeep_snapshot::restore::{ProbeKey, RestoreHost};
@@ -80,7 +78,7 @@ impl RestoreHost for OperatorHost {
         keys: &[ProbeKey],
         version: Version,
     ) -> Vec<Result<Option<Version>, Error>> {
-        let marker = empty_object(version).expiring_at(SystemTime::UNIX_EPOCH);
+        let marker = empty_object(version).into_marker();
         let answers = self.restore_each(keys, marker).await.into_iter();
         Vec::from_iter(answers.map(|answer| match answer {
             Ok(Outcome::Written(version)) => Ok(Some(version)),
