@@ -77,6 +77,11 @@ impl State {
         })
     }
 
+    /// The tables whose drop waits for their transactions.
+    pub fn closing_tables(&self) -> impl Iterator<Item = &TableRecord> {
+        self.tables.drops.closing.keys().filter_map(|table| self.table(*table))
+    }
+
     /// Whether an operator has forced the drop of this table.
     #[must_use]
     pub fn is_drop_forced(&self, table: TableId) -> bool {
@@ -120,6 +125,7 @@ impl State {
                     self.tables.spares.forget(successor);
                 }
                 self.end_table(table, DropMode::Force);
+                self.drop_closed_tables();
                 self.tables.finish_replacing();
                 self.announce(Changed::Map);
             }
@@ -151,6 +157,10 @@ impl State {
         };
         let plan = replacing::plan(names, &self.tables, check_old)?;
         let is_new = !plan.promised.is_empty();
+        // All promised names pass on together, so these tables would be down for as long as the earlier ones wait.
+        if is_new && self.closes_tables() && self.tables.replaced().next().is_some() {
+            return Err(Refused::NoMaster);
+        }
         if is_new {
             if let Some(restore) = restore {
                 self.prepare_successors(&plan.promised, restore);
@@ -178,6 +188,7 @@ impl State {
         };
         if is_new || !ended.is_empty() {
             ended.into_iter().for_each(|old| self.end_table(old, mode));
+            self.drop_closed_tables();
             self.tables.finish_replacing();
             self.announce(Changed::Map);
         }
@@ -207,20 +218,43 @@ impl State {
         self.servers.live_server(owner)?;
         for tablet in tablets {
             let table = tablet.table;
-            let record = self.tables.by_id(table).filter(|record| record.is_unchanged_since(map));
-            let Some(count) = record.map(|record| record.table.tablets.len()) else { continue };
-            self.tables.spares.confirm(*tablet);
-            let Some(closed) = self.tables.drops.closing.get_mut(&table) else { continue };
-            closed.insert(*tablet);
-            if closed.len() >= count {
-                self.begin_drop(table);
-                self.announce(Changed::Map);
+            if self.table(table).is_some_and(|record| record.is_unchanged_since(map)) {
+                self.tables.spares.confirm(*tablet);
+                self.tables
+                    .drops
+                    .closing
+                    .entry(table)
+                    .and_modify(|closed| _ = closed.insert(*tablet));
             }
         }
+        self.drop_closed_tables();
         if self.tables.replaced().next().is_some() && self.tables.finish_replacing() {
             self.announce(Changed::Map);
         }
         Ok(Applied::Done)
+    }
+
+    /// Begins to drop the tables whose tablets are all closed. The old tables of a restore begin together, so that
+    /// all are served while one of them waits.
+    fn drop_closed_tables(&mut self) {
+        let closing = &self.tables.drops.closing;
+        let is_open = |record: &TableRecord| {
+            closing
+                .get(&record.table.table)
+                .is_some_and(|closed| closed.len() < record.table.tablets.len())
+        };
+        let restore_waits = self.tables.replaced().any(is_open);
+        let waits = |record: &TableRecord| {
+            is_open(record)
+                || (restore_waits && self.tables.successors.is_promised(&record.table.name))
+        };
+        let closed = Vec::from_iter(
+            self.closing_tables().filter(|record| !waits(record)).map(|record| record.table.table),
+        );
+        for table in closed {
+            self.begin_drop(table);
+            self.announce(Changed::Map);
+        }
     }
 
     /// Refuses a table whose transactions cannot be settled, because a tablet is down. Clients repeat a request

@@ -127,6 +127,25 @@ fn force_ends_a_drop_or_a_replacement_that_waits() {
 }
 
 #[test]
+fn a_restore_that_waits_for_one_table_takes_no_other_down() {
+    let (mut state, servers, _) = cluster();
+    let [second, third] = ["u", "v"].map(|name| served(&mut state, name));
+    let mut names = Vec::from(
+        ["t", "u", "v"].map(|name| (served(&mut state, &format!("new-{name}")), name.to_owned())),
+    );
+    let later = Command::ReplaceTables(names.split_off(2));
+    decide(&mut state, &Command::ReplaceTables(names));
+    for (owner, tablet) in grants(&state, second) {
+        let map = state.map_version();
+        decide(&mut state, &Command::TabletsPrepared { owner, tablets: vec![tablet], map });
+    }
+    assert_eq!(state.apply(&later), Err(Refused::NoMaster));
+    assert!(!is_dropping(&state, second) && !state.tables().is_dropping("v"));
+    servers.into_iter().for_each(|owner| close(&mut state, owner));
+    assert!(is_dropping(&state, second) && !is_dropping(&state, third));
+}
+
+#[test]
 fn a_table_that_is_closing_gets_no_successor() {
     let (mut state, servers, table) = cluster();
     let new = served(&mut state, "new");

@@ -272,6 +272,8 @@ fn an_operator_forces_a_drop_whose_transactions_cannot_end() {
     refused.assert_failed(4, "is left as it is");
     let waits = cluster.run(&["table", "drop", "doomed", "--deadline=1s"]);
     waits.assert_failed(4, "--accept-torn-transactions");
+    let status = cluster.run(&["status"]).stdout();
+    assert!(status.contains("\"doomed\" has begun"), "{status}");
     client.create_table("later").unwrap();
     for table in ["doomed", "down"] {
         cluster.json(&["table", "drop", table, "--accept-torn-transactions"]);

@@ -155,7 +155,8 @@ impl Failure {
         ExitCode::from(code)
     }
 
-    fn kind(&self) -> FailureKind {
+    #[must_use]
+    pub fn kind(&self) -> FailureKind {
         match self {
             Self::Failed(kind, _) => *kind,
             Self::Usage(_) | Self::Parser(_) => FailureKind::Usage,

@@ -240,6 +240,10 @@ impl Coordinator {
             damaged: self.leader.damaged.report(),
             shortages: self.shortages(),
         };
+        if let Some(waiting) = self.describe_waiting_drops() {
+            let stuck = status.recoveries.iter_mut().filter(|report| report.stuck);
+            stuck.for_each(|report| report.phase += &waiting);
+        }
         // The server list fits by its limit; in a cluster that uses it up, reports are left out.
         if ramkeep_wire::postcards::encode(&status).len() + 1_024 > MAX_PAYLOAD {
             status.servers.iter_mut().for_each(|s| s.heartbeat = None);
@@ -247,6 +251,19 @@ impl Coordinator {
             status.losses.clear();
         }
         Some(status)
+    }
+
+    /// The addition to the phase of a stuck recovery, if a drop may wait for that recovery.
+    fn describe_waiting_drops(&self) -> Option<String> {
+        let first = &self.state.closing_tables().next()?.table.name;
+        let others = match self.state.closing_tables().count() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "; the drop or replacement of table {first:?}{others} has begun, and goes on when its transactions end, \
+             which may need this recovery, or after `ramkeep table drop --accept-torn-transactions`"
+        ))
     }
 
     pub(super) fn answer_moves(&mut self, token: u64) {

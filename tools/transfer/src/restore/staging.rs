@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_client::{Error, Table, TableId};
-use ramkeep_command_runtime::Failure;
-use ramkeep_command_runtime::dropping::refusal_to_drop;
+use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop};
+use ramkeep_command_runtime::{Failure, FailureKind};
 use ramkeep_snapshot::shell::{StagingName, is_staging};
 use ramkeep_wire::coordinator::{MAX_RENAMED, MappedTable, Replacement, Request};
 
@@ -207,7 +207,10 @@ impl<'a> Staging<'a> {
             if let Err(failure) = coordinators.ask(&request).await {
                 let is_settling = replacement.is_some_and(|options| !options.is_forced);
                 let refusal = if is_settling { self.find_refusal(group).await } else { None };
-                let failure = refusal.unwrap_or(failure);
+                let failure = refusal.unwrap_or_else(|| match failure.kind() {
+                    FailureKind::Unavailable | FailureKind::Timeout if is_settling => FailureKind::Timeout.with_message(format_args!("no answer in time, and this or an earlier restore may wait for its drop: {WAITING_DROP}")),
+                    _ => failure,
+                });
                 return Err(failure.within("cannot give the restored tables their names").because(
                     "what the coordinators have decided goes on by itself, and `ramkeep doctor` shows \
                      what is unfinished",
