@@ -66,6 +66,7 @@ impl CutInstant {
         }
         let mut objects = self.objects(cut, store).map_err(|why| why.to_string())?;
         self.record_databases(history, cut, &mut objects);
+        objects.retain(|(_, name), _| !name.starts_with(bank::JOURNAL_PREFIX));
         let of_bank = objects.extract_if(.., |(_, name), _| bank::key_of(name).is_some());
         let of_bank = BTreeMap::from_iter(of_bank.map(|((_, name), (object, _))| (name, object)));
         let account =

@@ -13,6 +13,8 @@ pub(crate) const ACCOUNTS: u64 = 6;
 pub(crate) const TOKENS: u64 = 3;
 /// The first table is ordered, and has the even keys.
 pub(crate) const TABLES: [&str; 2] = ["bank0", "bank1"];
+/// The start of the keys that transactions also write to the tellers' journal. No check reads them.
+pub(crate) const JOURNAL_PREFIX: &[u8] = b"journal-";
 /// A transfer that would take an account below this gives up.
 const OVERDRAFT: i64 = -40;
 /// Attempts in a list.

@@ -7,7 +7,7 @@ use ramkeep_wire::Micros;
 use super::{Desk, JobStep, OpResult};
 use crate::check::serial::{AttemptNumber, RecordedOutcome, is_fast};
 use crate::context::Context;
-use crate::workload::bank::{Account, Business, audit, dependencies, name};
+use crate::workload::bank::{Account, Business, JOURNAL_PREFIX, audit, dependencies, name};
 
 const JOURNAL_KEYS: u8 = 16;
 
@@ -151,7 +151,8 @@ impl Transacting {
         let changes = self.business.changes(self.number, &self.read);
         if let Some(journal) = desk.journal.filter(|_| !changes.is_empty()) {
             let entry = NewObject { value: NewValue::Bytes(b""), ttl: None };
-            self.attempt.put(journal, &[self.number as u8 % JOURNAL_KEYS], Some(entry));
+            let key = [JOURNAL_PREFIX, &[self.number as u8 % JOURNAL_KEYS]].concat();
+            self.attempt.put(journal, &key, Some(entry));
         }
         for (key, value) in changes {
             let bytes = value.as_deref().map(NewValue::Bytes);
