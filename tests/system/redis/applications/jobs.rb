@@ -25,7 +25,9 @@ class FailingJob
 
   sidekiq_retry_in { 3600 }
 
-  def perform(_payload) = raise('this job always fails')
+  def perform(_payload)
+    raise 'this job always fails'
+  end
 end
 
 return if Sidekiq.server?
