@@ -86,7 +86,7 @@ fn draw_replicas(rng: &mut Rng, options: Options) -> u8 {
 impl Run {
     pub(super) fn new(mut options: Options) -> Self {
         options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
-        options.mixed &= !options.power && !options.rescue;
+        options.mixed &= !options.power && !options.rescue && !options.restores;
         let mut rng = Rng::new(options.seed).fork(77);
         let replicas = draw_replicas(&mut rng, options);
         let is_general = !options.power && !options.machines && !options.rescue;

@@ -30,7 +30,8 @@ impl Run {
     pub(super) fn plan_snapshots(&mut self, options: Options) {
         let mut rng = Rng::new(options.seed).fork(88);
         let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED && !options.network;
-        if !is_drawn && !options.snapshots {
+        // The check of a snapshot needs every write in the history, and the workload of restores records none there.
+        if options.restores || (!is_drawn && !options.snapshots) {
             return;
         }
         for _ in 0..*rng.choose(&[1, 1, 2]) {

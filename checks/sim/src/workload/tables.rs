@@ -2,7 +2,7 @@
 //! once.
 //!
 //! # Invariants
-//! 1. The admin has one request open at a time. The request is resent until it is answered, and
+//! 1. The admin has one request open at a time. The request is resent until it is answered or the drop is forced, and
 //!    earlier copies may arrive at any time.
 //! 2. No other process creates or drops its tables, so the admin can predict the map.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ramkeep_coordinator_client::{Answered, CoordinatorClient, Sequencing, is_mutation};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
-use ramkeep_wire::{ClientLease, MapVersion, Micros, TableId};
+use ramkeep_wire::{ClientLease, MapVersion, Micros, ProtocolVersion, TableId};
 
 use crate::context::Context;
 
@@ -18,6 +18,9 @@ use crate::context::Context;
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause before retrying a request that hit a limit.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// After this time, an admin forces its drop, whose tablet may be lost for good. Its tables have no transactions.
+const DROP_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The configuration of an admin.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +46,7 @@ enum AdminStep {
     Make,
     LookForIt,
     Drop,
+    ForceDrop,
     LookAgain,
     /// Opens the lease again with the same nonce, which must return the same lease.
     OpenLease,
@@ -169,7 +173,11 @@ impl AdminDriver {
         }
         if let Some((asked, request)) = self.next_request(context.now) {
             self.asked = Some(asked);
-            let taken = asking.ask(context.now, Admin, request, None);
+            let may_force = asked == AdminRequest::Round
+                && matches!(request, Request::DropTable { .. })
+                && asking.conversation().peers().cluster_version() >= ProtocolVersion::V20;
+            let deadline = may_force.then(|| context.now + DROP_DEADLINE);
+            let taken = asking.ask(context.now, Admin, request, deadline);
             taken.expect("it asks one thing at a time");
         }
     }
@@ -202,6 +210,7 @@ impl AdminDriver {
             AdminStep::Make if self.rounds >= self.config.rounds => return None,
             AdminStep::Make => Request::CreateTable { name, once },
             AdminStep::Drop => Request::DropTable { name, once },
+            AdminStep::ForceDrop => Request::ForceDrop(self.table?),
             AdminStep::OpenLease => Request::OpenClientLease { nonce },
             AdminStep::LookForIt | AdminStep::LookAgain => Request::Map { known },
         })
@@ -217,6 +226,13 @@ impl AdminDriver {
         let request = answered.request;
         let answer = match answered.outcome {
             Ok(response) => response.answer,
+            Err(_)
+                if matches!(request, Request::DropTable { .. })
+                    && asked == Some(AdminRequest::Round) =>
+            {
+                self.round = AdminStep::ForceDrop;
+                return;
+            }
             Err(unanswered) => {
                 return self.report_violation(format_args!("{request:?}: {unanswered}"));
             }
@@ -286,7 +302,9 @@ impl AdminDriver {
                 self.table = Some(table.table);
                 self.round = AdminStep::LookForIt;
             }
-            (Request::DropTable { .. }, answer) if self.is_gone(&answer) => {
+            (Request::DropTable { .. } | Request::ForceDrop(_), answer)
+                if self.is_gone(&answer) =>
+            {
                 self.table = None;
                 self.round = AdminStep::LookAgain;
             }
