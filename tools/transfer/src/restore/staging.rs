@@ -99,8 +99,12 @@ impl<'a> Staging<'a> {
         let create = |(index, wanted): (usize, &'a WantedTable<'a>)| async move {
             let target = self.target;
             let name = self.name(index).to_string();
-            // A table that replaces another gets that table's placement from the coordinators.
-            let was_spread = wanted.saved.spread && holder_of(wanted, self.existing).is_none();
+            // A table that replaces another gets that table's placement from the coordinators. If that
+            // table is spread, beginning spread saves the moves after the rename.
+            let is_spread =
+                |old: &MappedTable| old.tablets.iter().any(|it| it.owner != old.tablets[0].owner);
+            let was_spread =
+                wanted.saved.spread && holder_of(wanted, self.existing).is_none_or(is_spread);
             let created = if masters == MastersNeeded::All || was_spread {
                 target.client.create_spread_table(&name).await
             } else {
