@@ -4,10 +4,9 @@ use clap::{Args, Subcommand};
 use ramkeep_client::{Client, Error, Table};
 use ramkeep_command_runtime::connect::operation_failed;
 use ramkeep_command_runtime::coordinators::refusal;
-use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop};
+use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop, settles_drops};
 use ramkeep_command_runtime::shortages::with_shortage;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Refused, Request};
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::limits::MAX_INDEXES;
@@ -165,10 +164,9 @@ async fn drop_table(args: &DropTableArgs, output: Printer) -> Result<(), Failure
     let find = async || {
         Ok::<_, Failure>(coordinators.tables().await?.into_iter().find(|it| it.name == *name))
     };
-    // Below version 20, no drop waits for a tablet that is down.
     if args.accept_torn_transactions
         && let Some(table) = find().await?
-        && coordinators.cluster_version() >= ProtocolVersion::V20
+        && settles_drops(&coordinators)
     {
         coordinators.ask(&Request::ForceDrop(table.table)).await?;
     } else {

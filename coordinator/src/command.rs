@@ -21,7 +21,7 @@ use ramkeep_wire::order::{Estimate, LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::placement::Placement;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, ListVersion, LogPosition, MapVersion, MoveId, ProtocolVersion,
-    ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
+    ReplicationEpoch, Secrets, SegmentId, ServerId, TableId, Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -290,6 +290,8 @@ pub enum Command {
     AcceptPowerLoss(AcceptedLoss),
     /// Records the data directory of a server.
     SetDirectory { server: ServerId, path: String },
+    /// [`Command::TablesDropped`], with the owner's safe version at that time.
+    TablesDroppedAt { owner: ServerId, tables: Vec<TableId>, safe: Version },
 }
 
 impl Command {
@@ -320,7 +322,8 @@ impl Command {
             | Self::ForceDrop(_)
             | Self::Replace(_)
             | Self::AcceptPowerLoss(_)
-            | Self::SetDirectory { .. } => ProtocolVersion::V20,
+            | Self::SetDirectory { .. }
+            | Self::TablesDroppedAt { .. } => ProtocolVersion::V20,
             _ => ProtocolVersion::OLDEST,
         }
     }

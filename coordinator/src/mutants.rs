@@ -154,6 +154,8 @@ planted::mutants! {
     CLOSED_FOR_EVER = "closed-for-ever",
     /// Coordinator: a restored table gets its name although its reserved versions may have reached the old table.
     NO_SPARE_VERSIONS = "no-spare-versions",
+    /// Coordinator: ignores which versions the masters of a replaced table have reached.
+    OLD_VERSIONS_UNKNOWN = "old-versions-unknown",
     /// Leader: lets an attempt go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
     /// Leader: counts the room of a draining server as room for a recovery.

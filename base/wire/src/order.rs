@@ -334,6 +334,8 @@ pub enum OrderReply {
     /// To `CloseTablets`: the tablets that have no lock or commit record, and will get none. To `ReserveVersions`: the
     /// tablets whose reservation is synced.
     Prepared(Vec<TabletGrant>),
+    /// To `DropTables` and `DiscardTables`, from cluster version 20 on: as `Done`, with the master's safe version.
+    Dropped(Version),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -87,6 +87,7 @@ impl State {
             Command::TabletsTaken { .. }
             | Command::TableDropped { .. }
             | Command::TablesDropped { .. }
+            | Command::TablesDroppedAt { .. }
             | Command::RenameTables { .. }
             | Command::MergeTablets { .. }
             | Command::SetQuota { .. }
@@ -402,6 +403,11 @@ impl State {
             }
             Command::TablesDropped { owner, tables: dropped } => {
                 servers.live_server(*owner)?;
+                changed = tables.confirm_drops(*owner, dropped);
+            }
+            Command::TablesDroppedAt { owner, tables: dropped, safe } => {
+                servers.live_server(*owner)?;
+                tables.record_last_version(dropped, *safe);
                 changed = tables.confirm_drops(*owner, dropped);
             }
             Command::MergeTablets { owner, tablets, at } => {

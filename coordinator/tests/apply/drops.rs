@@ -2,7 +2,8 @@
 
 use ramkeep_coordinator::mutants;
 use ramkeep_wire::access::{AccessChange, Rights, Scope};
-use ramkeep_wire::coordinator::{Replacement, SpareVersions};
+use ramkeep_wire::coordinator::{Replacement, ReservedVersions};
+use ramkeep_wire::limits::VERSION_STEP;
 use ramkeep_wire::{ProtocolVersion, Version};
 
 use super::*;
@@ -29,7 +30,7 @@ fn close(state: &mut State, owner: ServerId) {
 
 /// The command of a restore that has reserved its versions at this state.
 fn restore(state: &State, names: &[(TableId, String)], is_forced: bool) -> Command {
-    let versions = SpareVersions { map: state.map_version(), first: Version(77) };
+    let versions = ReservedVersions { map: state.map_version(), reserved: Version(VERSION_STEP) };
     Command::Replace(Replacement {
         names: names.to_vec(),
         is_forced,
@@ -180,11 +181,29 @@ fn safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions() {
         let mut state = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap();
         for (owner, tablet) in grants(&state, new).into_iter().filter(|_| has_changed) {
             assert_eq!(state.successor_of(old), None);
-            assert_eq!(state.tables().tablets_without_spares().next().unwrap().1, Version(77));
+            assert_eq!(state.tables().tablets_without_spares().next().unwrap().1, Version(3 * VERSION_STEP));
             let map = state.map_version();
             decide(&mut state, &Command::TabletsPrepared { owner, tablets: vec![tablet], map });
         }
         assert_eq!(state.successor_of(old), Some(new));
+    }
+}
+
+#[test]
+fn safety_a_restored_table_gets_versions_above_those_that_the_old_one_has_reached() {
+    // The first write to another restored table has made a master of the old table jump.
+    for (reached, spare) in [(VERSION_STEP - 1, None), (VERSION_STEP, Some(3)), (5 * VERSION_STEP + 9, Some(7))] {
+        let (mut state, servers, old) = cluster();
+        let new = served(&mut state, "new");
+        let command = restore(&state, &[(new, "t".into())], false);
+        decide(&mut state, &command);
+        close_all(&mut state);
+        for (owner, safe) in servers.into_iter().zip([reached, 1].map(Version)) {
+            decide(&mut state, &Command::TablesDroppedAt { owner, tables: vec![old], safe });
+        }
+        let due = state.tables().tablets_without_spares().next().map(|(_, first)| first);
+        assert_eq!(due, spare.map(|steps| Version(steps * VERSION_STEP)));
+        assert_eq!(state.successor_of(old), spare.is_none().then_some(new));
     }
 }
 
@@ -213,6 +232,7 @@ fn a_right_that_is_revoked_during_a_replacement_stays_revoked() {
 
 planted::caught! {
     mutants::NO_SPARE_VERSIONS => safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions,
+    mutants::OLD_VERSIONS_UNKNOWN => safety_a_restored_table_gets_versions_above_those_that_the_old_one_has_reached,
     mutants::DROP_WITHOUT_CLOSING => safety_a_table_with_a_tablet_that_is_down_goes_only_by_force,
     mutants::CLOSED_FOR_EVER => safety_a_tablet_is_closed_again_by_its_next_owner,
 }

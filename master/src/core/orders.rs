@@ -127,7 +127,7 @@ impl Master {
     fn discard(&self, tables: &[TableId]) -> OrderReply {
         // A repeated order finds nothing to drop.
         let _ = self.store.drop_tables(tables);
-        OrderReply::Done
+        OrderReply::Dropped(self.store.writer().log().safe_version())
     }
 
     /// Handles a recovery order. If the attempt starts, `inputs` gets this server's follower of the

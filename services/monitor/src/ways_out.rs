@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use ramkeep_wire::coordinator::{ClusterStatus, MappedTable, PowerLoss, ShortageKind, TabletState};
+use ramkeep_wire::coordinator::{ClusterStatus, MappedTable, PowerLoss, ShortageKind};
 use ramkeep_wire::{LogPosition, ServerId};
 use serde_json::{Value, json};
 
@@ -147,7 +147,7 @@ pub fn make_room(
         let wanted = largest.iter().filter(|table| is_wanted(table));
         Vec::from_iter(wanted.map(|table| table.name.as_str()))
     };
-    let down = names(&is_partly_down);
+    let down = names(&|table| table.down_tablet().is_some());
     let (named, others) = down.split_at(down.len().min(MAX_DOWN_NAMED));
     let mut ways = vec![
         WayOut::new(
@@ -170,7 +170,7 @@ pub fn make_room(
     );
     offer(
         "Or drop a table that you do not need, with all its objects:",
-        names(&|table| bytes(table) > 0 && !is_partly_down(table)),
+        names(&|table| bytes(table) > 0 && table.down_tablet().is_none()),
         &|name| table_command(status, &["drop"], &[name]),
     );
     offer(
@@ -179,11 +179,6 @@ pub fn make_room(
         &|name| table_command(status, &["drop", "--accept-torn-transactions"], &[name]),
     );
     ways
-}
-
-fn is_partly_down(table: &MappedTable) -> bool {
-    let mut states = table.tablets.iter().map(|tablet| tablet.state);
-    states.any(|state| matches!(state, TabletState::Down | TabletState::Recovering))
 }
 
 /// A command of `ramkeep table`. It names the coordinators, because the shell in which it is pasted may be

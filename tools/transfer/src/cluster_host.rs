@@ -4,10 +4,11 @@ use ramkeep_client::internal::run_all;
 use ramkeep_client::{
     AnyOperation, Client, Error, NewValue, Outcome, RestoredObject, Table, TableId, Version,
 };
+use ramkeep_command_runtime::dropping::settles_drops;
 use ramkeep_command_runtime::{CoordinatorClient, Failure};
 use ramkeep_snapshot::restore::{ProbeKey, RestoreHost};
 use ramkeep_wire::coordinator::{Answer, MappedTable, Request};
-use ramkeep_wire::{KeyHasher, MapVersion, ProtocolVersion};
+use ramkeep_wire::{KeyHasher, MapVersion};
 
 /// The cluster of a restore, or of a load that keeps versions.
 pub(crate) struct ClusterHost<'a> {
@@ -27,11 +28,6 @@ impl ClusterHost<'_> {
             |at: usize| AnyOperation::Restore { table: keys[at].table, key: &keys[at].key, object };
         run_all(self.handle, keys.len(), restore).await
     }
-}
-
-/// Whether a drop must be forced while a tablet is down. Below version 20, no drop waits for such a tablet.
-pub(crate) fn has_forced_drops(coordinators: &CoordinatorClient) -> bool {
-    coordinators.cluster_version() >= ProtocolVersion::V20
 }
 
 fn empty_object(version: Version) -> RestoredObject<'static> {
@@ -75,7 +71,7 @@ impl RestoreHost for ClusterHost<'_> {
     }
 
     async fn discard_table(&self, table: TableId, name: &str) -> Result<(), Failure> {
-        if has_forced_drops(self.coordinators) {
+        if settles_drops(self.coordinators) {
             self.coordinators.ask(&Request::ForceDrop(table)).await.map(drop)
         } else {
             Ok(self.client.drop_table(name).await?)

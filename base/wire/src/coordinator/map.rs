@@ -53,6 +53,14 @@ pub struct MappedTable {
     pub tablets: Vec<Tablet>,
 }
 
+impl MappedTable {
+    /// A tablet whose master has crashed, and that no other serves yet.
+    #[must_use]
+    pub fn down_tablet(&self) -> Option<&Tablet> {
+        self.tablets.iter().find(|it| matches!(it.state, TabletState::Down | TabletState::Recovering))
+    }
+}
+
 /// A master that owns tablets, with its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TabletOwner {

@@ -27,7 +27,7 @@ pub use headroom::{ASSUMED_PAYLOAD, Headroom, HeadroomLimit};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, LossKind, LossRecord, MAX_NAMED_TABLES, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};
-pub use replacement::{Replacement, SpareVersions};
+pub use replacement::{Replacement, ReservedVersions};
 pub use request::{MAX_RENAMED, Once, Request, Symptom};
 pub use servers::{Enlist, Roles, ServerEntry, ServerList, ServerState};
 pub use status::{

@@ -13,15 +13,15 @@ pub struct Replacement {
     pub is_forced: bool,
     /// Whether a restored table loses each right that its old table lacks.
     pub narrows_rights: bool,
-    pub versions: SpareVersions,
+    pub versions: ReservedVersions,
 }
 
-/// The versions for a restored table whose reserved versions may have reached the old table.
+/// What tells whether the versions that a restore has reserved may have reached the old table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpareVersions {
+pub struct ReservedVersions {
     /// A version of the tablet map from before the reservation. A table whose tablets have not changed since then
     /// needs no spare versions.
     pub map: MapVersion,
-    /// The lowest spare version, which is far above the reservation.
-    pub first: Version,
+    /// The lowest version that the restore has reserved.
+    pub reserved: Version,
 }

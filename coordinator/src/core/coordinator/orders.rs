@@ -151,10 +151,8 @@ impl Coordinator {
             }
             (
                 OrderCommand::DropTables(tables) | OrderCommand::DiscardTables(tables),
-                OrderReply::Done,
-            ) => {
-                self.tables_dropped(server, tables);
-            }
+                reply @ (OrderReply::Done | OrderReply::Dropped(_)),
+            ) => self.tables_dropped(server, tables, &reply),
             (OrderCommand::UpdateServers(list), OrderReply::Done) => {
                 self.list_confirmed(server, list.version);
             }
@@ -357,14 +355,18 @@ impl Coordinator {
     }
 
     /// Handles an owner's confirmation that it has dropped these tables.
-    fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId]) {
+    fn tables_dropped(&mut self, owner: ServerId, tables: &[TableId], reply: &OrderReply) {
         let pieces = tables.iter().map(|table| tasks::whole(*table)).collect();
         let fresh = self.leader.tasks.confirmed(self.now, owner, OrderTask::Drop, &pieces);
         self.dirty = true;
         if !fresh.is_empty() {
             let tables = fresh.iter().map(|piece| piece.table).collect();
             let origin = Origin::Confirmed(owner, OrderTask::Drop, fresh);
-            self.propose(&Command::TablesDropped { owner, tables }, origin);
+            let command = match *reply {
+                OrderReply::Dropped(safe) => Command::TablesDroppedAt { owner, tables, safe },
+                _ => Command::TablesDropped { owner, tables },
+            };
+            self.propose(&command, origin);
         }
     }
 }

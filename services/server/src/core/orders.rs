@@ -13,7 +13,7 @@ use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
 use ramkeep_wire::standby::FollowReply;
 use ramkeep_wire::transaction::Participant;
-use ramkeep_wire::{Ballot, Micros, Party, TableId, WallTime, postcards};
+use ramkeep_wire::{Ballot, Micros, Party, ProtocolVersion, TableId, WallTime, postcards};
 
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
@@ -21,6 +21,14 @@ use super::plane::DataPlane;
 use super::resolver::votes_of;
 use super::server::{ServerCore, ServerPhase};
 use super::standby;
+
+/// The form of a reply that the coordinators of this cluster version can read.
+fn in_version(reply: OrderReply, version: ProtocolVersion) -> OrderReply {
+    match reply {
+        OrderReply::Dropped(_) if version < ProtocolVersion::V20 => OrderReply::Done,
+        reply => reply,
+    }
+}
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Answers the envelopes of [`super::CONTROL_KINDS`] in a batch, up to its output limit, and
@@ -95,7 +103,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                     }
                     (Ok(()), _) => enlisted.handle_order(now, order),
                 };
-                let reply = postcards::encode(&reply);
+                let version = self.outbox.leader.conversation().peers().cluster_version();
+                let reply = postcards::encode(&in_version(reply, version));
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
             }
             Kind::Pull => {

@@ -15,8 +15,7 @@
 
 use std::collections::BTreeSet;
 
-use ramkeep_wire::coordinator::SpareVersions;
-use ramkeep_wire::limits::{MAX_RESTORED_VERSION, VERSION_STEP};
+use ramkeep_wire::coordinator::ReservedVersions;
 use ramkeep_wire::{TableId, Version};
 
 use super::{MasterVersions, RestoreHost, TableHistory};
@@ -109,13 +108,13 @@ impl<'a> VersionPlan<'a> {
         self.fresh.filter(|_| self.renumbered.contains(&staged))
     }
 
-    /// Reserves the versions of later writes, and returns spare ones above them. Call it when all objects are written.
+    /// Reserves the versions of later writes. Call it when all objects are written.
     /// `until_synced` waits until all that the masters have acknowledged would outlive a power failure.
     pub async fn reserve_and_sync<H: RestoreHost>(
         &self,
         host: &H,
         until_synced: impl AsyncFn() -> Result<(), H::Error>,
-    ) -> Result<SpareVersions, H::Error> {
+    ) -> Result<ReservedVersions, H::Error> {
         let map = host.map_version().await?;
         let masters = MasterVersions(host);
         let staged = self.tables.iter().map(|table| table.staged).collect();
@@ -131,9 +130,7 @@ impl<'a> VersionPlan<'a> {
             // tables, perhaps also for a replaced one.
             highest = self.highest_of_replaced(host).await?;
             if highest < first {
-                // The old table can jump to the reservation, and by one more step if a loss is accepted.
-                let first = Version((first.0 + 2 * VERSION_STEP).min(MAX_RESTORED_VERSION));
-                return Ok(SpareVersions { map, first });
+                return Ok(ReservedVersions { map, reserved: first });
             }
         }
         Err(H::error(

@@ -4,7 +4,7 @@ use ramkeep_client::TableId;
 use ramkeep_command_runtime::Failure;
 use ramkeep_snapshot::restore::{PlannedTable, TableHistory, VersionPlan};
 use ramkeep_snapshot::shell::Contents;
-use ramkeep_wire::coordinator::{MappedTable, SpareVersions};
+use ramkeep_wire::coordinator::{MappedTable, ReservedVersions};
 
 use super::capacity::MastersNeeded;
 use super::fronts::RestoredCollections;
@@ -26,7 +26,7 @@ pub(super) struct FilledTables<'a> {
     /// The future names of the tables whose objects have a fresh version, and not their saved ones.
     pub(super) renumbered: Vec<String>,
     /// `None` if there are no tables.
-    pub(super) spare_versions: Option<SpareVersions>,
+    pub(super) reserved_versions: Option<ReservedVersions>,
 }
 
 /// What the filling of one restore needs.
@@ -75,7 +75,7 @@ impl<'a> Filling<'_, 'a> {
                 written,
                 collections,
                 renumbered: Vec::new(),
-                spare_versions: None,
+                reserved_versions: None,
             }));
         };
         let host =
@@ -90,7 +90,7 @@ impl<'a> Filling<'_, 'a> {
         indexes::restore(target, &tables).await?;
         let written = objects::write(target, contents, &tables, &plan, &mut collections).await?;
         let until_synced = async || disks::until_synced(target).await;
-        let spare_versions =
+        let reserved_versions =
             Some(plan.reserve_and_sync(&host, until_synced).await.map_err(explain)?);
         // Without `--replace`, a table that has taken a name makes the rename fail.
         if options.replace && !options.keep_versions && plan.is_outdated(&host).await? {
@@ -98,7 +98,7 @@ impl<'a> Filling<'_, 'a> {
         }
         let fresh = tables.iter().filter(|it| plan.fresh_version_of(it.table.id()).is_some());
         let renumbered = fresh.map(|staged| staged.wanted.name.to_owned()).collect();
-        Ok(Some(FilledTables { tables, written, collections, renumbered, spare_versions }))
+        Ok(Some(FilledTables { tables, written, collections, renumbered, reserved_versions }))
     }
 
     fn planned(&self, staged: &StagedTable<'a>) -> PlannedTable<'a> {

@@ -38,7 +38,7 @@ use std::ffi::OsStr;
 
 use ramkeep_client::{Client, Error, TableId};
 use ramkeep_command_runtime::connect::operation_failed;
-use ramkeep_command_runtime::dropping::refusal_to_drop;
+use ramkeep_command_runtime::dropping::{refusal_to_drop, settles_drops};
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, CoordinatorClient, Failure, FailureKind};
 use ramkeep_snapshot::restore::TableHistory;
@@ -55,7 +55,6 @@ use self::fronts::is_front_table;
 pub use self::objects::RestoreTotals;
 use self::rights::{ClusterRights, GrantSource};
 use self::staging::Staging;
-use crate::cluster_host::has_forced_drops;
 use crate::snapshots::{admit, failure};
 use crate::{Observer, unless_stopped};
 
@@ -204,7 +203,7 @@ impl RestoreOptions {
             names: Vec::new(),
             is_forced: self.accept_torn_transactions,
             narrows_rights: !ready.with_present_rights.is_empty(),
-            versions: ready.filled.spare_versions.filter(|_| self.replace)?,
+            versions: ready.filled.reserved_versions.filter(|_| self.replace)?,
         })
     }
 
@@ -265,7 +264,7 @@ impl RestoreOptions {
         if !self.replace {
             return check_free(holders);
         }
-        if self.accept_torn_transactions || !has_forced_drops(&target.coordinators) {
+        if self.accept_torn_transactions || !settles_drops(&target.coordinators) {
             return Ok(());
         }
         holders.find_map(refusal_to_drop).map_or(Ok(()), Err)

@@ -12,14 +12,13 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_client::{Error, Table, TableId};
-use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop};
+use ramkeep_command_runtime::dropping::{WAITING_DROP, refusal_to_drop, settles_drops};
 use ramkeep_command_runtime::{Failure, FailureKind};
 use ramkeep_snapshot::shell::{StagingName, is_staging};
 use ramkeep_wire::coordinator::{MAX_RENAMED, MappedTable, Replacement, Request};
 
 use super::capacity::MastersNeeded;
 use super::{TargetCluster, WantedTable, holder_of};
-use crate::cluster_host::has_forced_drops;
 use crate::{StopRequests, unless_stopped};
 
 const PREFIX: &str = StagingName::PREFIX;
@@ -202,7 +201,7 @@ impl<'a> Staging<'a> {
         for group in tables.chunks(MAX_RENAMED) {
             let names = group.iter().map(StagedTable::with_name).collect();
             let request = match replacement {
-                Some(options) if has_forced_drops(coordinators) => {
+                Some(options) if settles_drops(coordinators) => {
                     Request::Replace(Replacement { names, ..*options })
                 }
                 Some(_) => Request::ReplaceTables(names),
@@ -261,7 +260,7 @@ impl<'a> Staging<'a> {
         let mut tables = coordinators.tables().await?;
         tables.retain(|table| names.contains(&table.name));
         let drop_one = async |table: &MappedTable| {
-            if has_forced_drops(coordinators) && may_force(table) {
+            if settles_drops(coordinators) && may_force(table) {
                 return coordinators.ask(&Request::ForceDrop(table.table)).await.map(drop);
             }
             match client.drop_table(&table.name).await {
