@@ -8,7 +8,7 @@ use std::hint::black_box;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ramkeep_master::index::{Index, IndexWriter, Reference};
 use ramkeep_memory::Slot;
-use ramkeep_wire::KeyHash;
+use ramkeep_wire::Spot;
 
 /// Entries for lookups: 155 MB of index.
 const ENTRIES: u64 = 10_000_000;
@@ -16,11 +16,11 @@ const ENTRIES: u64 = 10_000_000;
 const BATCH: u64 = 16;
 const MAX_BUCKETS: usize = 1 << 24;
 
-fn scramble(number: u64) -> KeyHash {
+fn scramble(number: u64) -> Spot {
     let mut x = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x ^= x >> 32;
     x = x.wrapping_mul(0xd6e8_feb8_6659_fd93);
-    KeyHash(x ^ (x >> 32))
+    Spot(x ^ (x >> 32))
 }
 
 fn reference(number: u64) -> Reference {
@@ -31,7 +31,7 @@ fn number(reference: Reference) -> u64 {
     (u64::from(reference.slot().0) << 20) | (reference.offset() as u64 - 1)
 }
 
-fn hash_of(reference: Reference) -> KeyHash {
+fn hash_of(reference: Reference) -> Spot {
     scramble(number(reference))
 }
 

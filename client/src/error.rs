@@ -143,9 +143,12 @@ pub enum Error {
         /// The highest version that the key's master has seen removed from the table.
         removed: Version,
     },
-    /// A key of the transaction has changed since it was read, or another transaction has it; nothing
-    /// was changed.
-    #[error("the transaction conflicts with another change; nothing was changed, so run it again")]
+    /// The transaction has not committed, and nothing was changed. Usually a key has changed since it was read, or
+    /// another transaction goes first. But a late message or a full master can have the same effect, and the
+    /// client does not learn the cause.
+    #[error(
+        "this attempt of the transaction has not committed; nothing was changed, so run it again"
+    )]
     Conflict,
     /// The transaction is over a limit; nothing was locked or changed.
     #[error(

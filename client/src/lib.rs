@@ -83,7 +83,7 @@
 //! |---|---|
 //! | `op`, `count` | the kind of an operation, and the number of keys |
 //! | `table`, `table_name` | the table's id and its name; a commit has only the names |
-//! | `outcome` | `Ok`, or the name of the first error; `Retried` for a merged commit that runs again; absent if the call was cancelled |
+//! | `outcome` | `Ok`, or the name of the first error; `Retried` for a commit under a lock that runs again; absent if the call was cancelled |
 //!
 //! A lost lock or membership is logged with level WARN, and a lost connection with INFO.
 #![forbid(unsafe_code)]

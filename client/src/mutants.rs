@@ -15,8 +15,6 @@ planted::mutants! {
     LOCK_SKIPS_QUEUE = "lock-skips-queue",
     /// Locks: a commit trusts the guard of a lock that it requires, and does not check the key.
     COMMIT_TRUSTS_GUARD = "commit-trusts-guard",
-    /// Merges commits although one of them changes a key of the other.
-    MERGE_OVERLAPPING = "merge-overlapping",
     /// Groups: removes entries from the roster although their members live.
     UNLIST_THE_LIVING = "unlist-the-living",
     /// Client: a batch that follows a restore keeps the results that it has from the old table.

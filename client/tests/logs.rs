@@ -29,7 +29,7 @@ impl std::io::Write for LogWriter {
 }
 
 #[tokio::test]
-async fn merged_commits_keep_their_parents_and_losses_are_logged() -> Result<(), Error> {
+async fn queued_commits_keep_their_parents_and_losses_are_logged() -> Result<(), Error> {
     // The client's own threads log too, so the subscriber is global, and sees the other tests.
     let lines = tracing_subscriber::fmt::layer().with_span_events(FmtSpan::CLOSE).with_ansi(false);
     let filter = filter_fn(|what| *what.level() <= Level::INFO || what.name() == "commit");
@@ -38,6 +38,8 @@ async fn merged_commits_keep_their_parents_and_losses_are_logged() -> Result<(),
     let client = cluster.client().with_deadline(LONG_DEADLINE);
     let table = client.create_table("logged").await?;
     let guard = table.lock("secret", Duration::from_hours(1)).await?;
+    // From the first new value on, the keeper runs the commits.
+    guard.set_value("secret").await?;
     let commits = (0..50_u8).map(|key| {
         let mut tx = client.transaction();
         tx.require_lock(&guard);

@@ -330,6 +330,10 @@ planted::mutants! {
     RESERVE_FOR_EVER = "reserve-for-ever",
     /// Master: a reader that has waited long pauses no lock.
     READERS_STARVE = "readers-starve",
+    /// Master: the locks and reservations of readers are exclusive.
+    READERS_EXCLUDE_READERS = "readers-exclude-readers",
+    /// Master: the sweep removes a lock before the object that it covers.
+    SWEEP_LOCK_FIRST = "sweep-lock-first",
     /// Master: believes without a bound that transactions shrink.
     OVERDRAW_WITHOUT_END = "overdraw-without-end",
     /// Master: shows a committed object before it is durable, although a crash can lower its version.

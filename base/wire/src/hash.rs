@@ -48,6 +48,22 @@ impl KeyHash {
 pub struct Spot(pub u64);
 
 impl Spot {
+    /// The spot of a log entry whose key has this hash.
+    ///
+    /// The records of transactions have the hash of the key that they cover, so that they stay in its tablet.
+    /// But a key can have thousands of shared locks, which must not fill one bucket of the index. So the spot
+    /// of a record depends on its whole key.
+    #[must_use]
+    #[inline]
+    pub fn of_entry(table: TableId, key: &[u8], hash: KeyHash) -> Self {
+        if table.is_shadow() { Self::of_record(key) } else { hash.spot() }
+    }
+
+    #[cold]
+    fn of_record(key: &[u8]) -> Self {
+        Self(key.chunks(7).fold(0, |sum, piece| mix(sum ^ up_to_seven(piece))))
+    }
+
     /// The next spot, unless this is the last.
     #[must_use]
     pub fn next(self) -> Option<Self> {

@@ -21,7 +21,7 @@
 //!  intent      change u8 | index u16 | peers u16 | peers * (table u32 | hash u64) | value
 //!  priority    ticket u64 | age in microseconds u32
 //!  prepare     priority | [flags u8, if its highest bit is set] | [grace in microseconds u32] | intent
-//!  watch       priority | hold in microseconds u32 | purpose u8
+//!  watch       priority | hold in microseconds u32 | mode u4 (high bits) | purpose u4
 //! ```
 
 use std::time::Duration;
@@ -426,6 +426,29 @@ pub enum WatchPurpose {
     Clock = 5,
 }
 
+/// How a transaction uses a key. That decides with whom it can share the key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum UseMode {
+    /// It reads and changes the key, or locks it for a change.
+    #[default]
+    Exclusive = 0,
+    /// It only reads the key.
+    Shared = 1,
+    /// It changes the key in one step, and has not read it. An add is such a change.
+    Blind = 2,
+}
+
+impl UseMode {
+    pub const ALL: [Self; 3] = [Self::Exclusive, Self::Shared, Self::Blind];
+
+    /// Whether one of two such transactions must go before the other.
+    #[must_use]
+    pub fn excludes(self, other: Self) -> bool {
+        self != other || self == Self::Exclusive
+    }
+}
+
 /// The value of a watch: a read that a transaction can validate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watch {
@@ -433,6 +456,9 @@ pub struct Watch {
     pub priority: Priority,
     /// The duration of the reservation.
     pub hold: Duration,
+    /// The mode of the reservation. Below cluster version 20 it must be exclusive, because masters
+    /// would take the watch for a validation.
+    pub mode: UseMode,
     /// Selects the contents of the answer.
     pub purpose: WatchPurpose,
 }
@@ -449,16 +475,20 @@ impl Watch {
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
         write_micros(out, self.hold);
-        out.push(self.purpose as u8);
+        out.push((self.mode as u8) << 4 | self.purpose as u8);
     }
 
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         let mut reader = Reader(value);
+        let priority = Priority::read(&mut reader)?;
+        let hold = Duration::from_micros(reader.u32().ok()?.into());
+        let codes = reader.u8().ok()?;
         let watch = Self {
-            priority: Priority::read(&mut reader)?,
-            hold: Duration::from_micros(reader.u32().ok()?.into()),
-            purpose: match reader.u8().ok()? {
+            priority,
+            hold,
+            mode: *UseMode::ALL.get(usize::from(codes >> 4))?,
+            purpose: match codes & 0xf {
                 0 => WatchPurpose::Read,
                 2 => WatchPurpose::Measure,
                 3 => WatchPurpose::Date,

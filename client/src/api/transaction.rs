@@ -100,8 +100,7 @@ impl Transaction {
     /// [`Error::LockLost`]. The master of the lock's key checks this as part of the commit. So a holder that
     /// has stalled cannot change anything after another client has taken the lock.
     ///
-    /// - The lock's key counts as a key that the transaction reads, but causes no conflicts. If many
-    ///   transactions require one lock, the client merges their commits.
+    /// - The lock's key counts as a key that the transaction reads, but causes no conflicts.
     /// - These commits and the calls of [`LockGuard::set_value`] run in the order in which they were called.
     ///   [`LockGuard::release`] does not wait for those that are queued.
     /// - If a master is down, the commits with a key on that master wait. They can in turn delay `set_value`

@@ -290,9 +290,8 @@ pub(super) async fn run_commit(
     call.traced(commit_span(prepares)).await.map(drop)
 }
 
-/// Runs a commit that the keeper has merged from several callers. It gets no span, because each caller has
-/// one.
-pub(super) async fn run_merged_commit(
+/// Runs a commit on the keeper. It gets no span, because its caller has one.
+pub(super) async fn run_queued_commit(
     shard: &Shard,
     prepares: &Prepares,
     time: Duration,

@@ -6,10 +6,9 @@
 //!
 //! But the holder's own renewals change that version too, and compete with its commits for the key:
 //!
-//! - **Permits.** A commit in two phases takes a shared lock on the lock's key. A master keeps at most 24
-//!   locks and commit records for one key, and a renewal must wait until the key has no shared lock. So a
-//!   commit needs one of the lock's few *permits*, and a renewal stops new commits by taking all permits. If
-//!   permits are scarce, a commit goes to the keeper, which merges the waiting commits
+//! - **Permits.** A commit in two phases takes a shared lock on the lock's key, and a renewal must wait until
+//!   the key has no shared lock. So a commit needs one of the lock's *permits*, which bound that wait, and a
+//!   renewal stops new commits by taking all permits. If permits are scarce, a commit waits at the keeper
 //!   (`keeper/commit_queue.rs`).
 //! - **New values.** `LockGuard::set_value` also changes the version. After the first such call, the keeper
 //!   runs all commits, and orders them with the new values (`keeper/turns.rs`). A read-only transaction does
@@ -37,8 +36,7 @@ use tracing::Instrument;
 
 use super::call::{await_hash_seed, run_commit, run_single, sleep};
 use super::keeper::{
-    CommitGate, CommitTry, LARGE_GROUP, LockState, QueuedCommit, TurnKind, TurnTicket, Turns,
-    unless,
+    CommitGate, CommitTry, LockState, QueuedCommit, TurnKind, TurnTicket, Turns, unless,
 };
 use super::shard::Shard;
 use super::spans::{commit_span, record_end, tables_of};
@@ -49,7 +47,7 @@ use crate::transaction::{Attempt, Ending, Prepares, RenewedVersion};
 use crate::{Error, Operation, Outcome};
 
 /// The number of permits that callers leave free for the keeper.
-const KEEPER_PERMITS: usize = 6;
+const KEEPER_PERMITS: usize = 64;
 
 /// How often a large commit is tried before the transaction's body runs again. A large commit lasts so long
 /// that each try may overlap a renewal, but the renewal is seldom the cause of its conflict.
@@ -141,22 +139,16 @@ impl RequiredLock {
     }
 }
 
-/// Takes one permit for each lock, unless `held` already has one for it, and adds the permits to `held`.
-/// Returns false if that would leave a lock with fewer than `spare` free permits.
+/// Takes one permit for each lock, unless that would leave a lock with fewer than `spare` free permits.
 pub(super) fn try_permits(
     locks: &[RequiredLock],
     spare: usize,
-    held: &mut Vec<OwnedSemaphorePermit>,
-) -> bool {
-    for permits in locks.iter().map(|required| &required.lock.gate.permits) {
-        if !held.iter().any(|permit| Arc::ptr_eq(permit.semaphore(), permits)) {
-            match permits.clone().try_acquire_owned() {
-                Ok(permit) if permits.available_permits() >= spare => held.push(permit),
-                _ => return false,
-            }
-        }
-    }
-    true
+) -> Option<Vec<OwnedSemaphorePermit>> {
+    let take = |required: &RequiredLock| {
+        let permits = &required.lock.gate.permits;
+        permits.clone().try_acquire_owned().ok().filter(|_| permits.available_permits() >= spare)
+    };
+    locks.iter().map(take).collect()
 }
 
 /// Commits or validates an attempt, provided that all `locks` are held.
@@ -164,9 +156,6 @@ pub(super) async fn end_under(
     transaction: &mut TransactionRunner,
     locks: &[Arc<LockView>],
 ) -> Result<(), Error> {
-    // A transaction that has had a conflict is likely to have another, which would fail all commits that are
-    // merged with it. So only a first attempt may be merged.
-    let mut max_group = if transaction.attempt.is_first() { LARGE_GROUP } else { 1 };
     // Each try has the same ticket, so a retried commit keeps its place in the order of commits and new
     // values.
     let ticket = TurnTicket::draw();
@@ -184,7 +173,7 @@ pub(super) async fn end_under(
                         prepares.follow_renewals(lock.table, &lock.key, &lock.version);
                     }
                 }
-                try_commit(transaction, prepares, required, max_group, ticket).await?
+                try_commit(transaction, prepares, required, ticket).await?
             }
             Ok(Ending::Validate(mut checks)) => {
                 // Do not validate the lock's version: frequent calls of `set_value` could make that fail
@@ -201,7 +190,7 @@ pub(super) async fn end_under(
         // transaction. After a renewal, only the commit runs again. After any other conflict, the body runs
         // again.
         match tried {
-            CommitTry::Again { max_group: next } => max_group = next,
+            CommitTry::Again => {}
             CommitTry::Overtaken => {
                 Box::pin(verify_all(transaction, locks)).await?;
                 conflicts += 1;
@@ -229,7 +218,6 @@ async fn try_commit(
     transaction: &TransactionRunner,
     prepares: Prepares,
     locks: Vec<RequiredLock>,
-    max_group: usize,
     ticket: TurnTicket,
 ) -> Result<CommitTry, Error> {
     let shard = &transaction.shard;
@@ -237,23 +225,16 @@ async fn try_commit(
     if transaction.left().is_zero() {
         return Err(DEADLINE_EXCEEDED);
     }
-    let mut permits = Vec::new();
     let needs_turn = locks.iter().any(|required| required.lock.turns.are_needed());
-    if !needs_turn && try_permits(&locks, KEEPER_PERMITS, &mut permits) {
+    if !needs_turn && let Some(permits) = try_permits(&locks, KEEPER_PERMITS) {
         let prepares = prepares.holding(permits);
         return Ok(CommitTry::of(run_commit(shard, &prepares, transaction.left()).await, &locks));
     }
-    // Give back the permits that were taken, so that they are not held while the commit waits for another
-    // lock.
-    drop(permits);
-    let masters = shard.lock_own()?.session.masters_of_two_phases(&prepares);
     let (reply, replied) = oneshot::channel();
-    let busiest =
-        locks.iter().min_by_key(|required| required.lock.gate.permits.available_permits());
-    let queue = busiest.expect("the commit requires a lock").lock.queue.clone();
+    let queue = locks[0].lock.queue.clone();
     let turns = locks.iter().map(|required| required.lock.turns.enter(TurnKind::Commit, ticket));
     let queued = QueuedCommit {
-        client: transaction.shards.clone(),
+        _client: transaction.shards.clone(),
         shard: shard.clone(),
         // Pass a clone, which shares the keys, so that this thread usually frees them. Freeing them on the
         // keeper's thread would contend for this thread's allocator.
@@ -261,8 +242,6 @@ async fn try_commit(
         turns: turns.collect(),
         locks,
         deadline: transaction.attempt.deadline(),
-        masters,
-        max_group,
         reply,
     };
     queue.send(Box::new(queued)).map_err(|_| Error::LockLost)?;
@@ -273,7 +252,7 @@ async fn try_commit(
         CommitTry::Ended(result) => {
             record_end(shard, &span, || tables_of(&prepares), result.as_ref().err());
         }
-        CommitTry::Again { .. } | CommitTry::Overtaken => _ = span.record("outcome", "Retried"),
+        CommitTry::Again | CommitTry::Overtaken => _ = span.record("outcome", "Retried"),
     }
     Ok(tried)
 }

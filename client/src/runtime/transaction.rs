@@ -124,15 +124,16 @@ impl TransactionRunner {
             self.locks.clear();
         }
         let ended = self.end().await;
-        let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
         let has_conflicted = ended == Err(Error::Conflict);
-        let settled = self.attempt.settle(clock::now(), commits, ended, draw);
+        let settled = self.attempt.settle(clock::now(), commits, ended);
         if has_conflicted && let Err(error) = &settled {
             self.shard.count_timeout(error);
         }
-        let Some(fetches) = settled? else {
+        if settled? {
             return Ok(true);
-        };
+        }
+        let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
+        let fetches = self.attempt.repeat(&self.shard.lock_own()?.session, clock::now(), draw);
         let results = self.run(&fetches, self.time_to_read()).await;
         self.attempt.handle_reservations(clock::now(), &fetches, results)?;
         Ok(false)

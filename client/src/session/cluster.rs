@@ -12,7 +12,7 @@ use ramkeep_coordinator_client::{Conversation, Sequencing, Unanswered, is_mutati
 use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Answer, Refused, Request, TabletMap};
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::{ClientLease, ClusterId, Micros, Party};
+use ramkeep_wire::{ClientLease, ClusterId, Micros, Party, ProtocolVersion};
 
 use super::calls::OpenCalls;
 use super::lease::Lease;
@@ -62,8 +62,7 @@ pub(super) struct KnownCluster {
     refreshes: MapRefreshes,
     lease: Lease,
     /// The cluster version that another session of the same client has learned.
-    #[cfg(feature = "shell")]
-    shared_version: ramkeep_wire::ProtocolVersion,
+    shared_version: ProtocolVersion,
     /// The coordinators that refused this client permanently. Cleared when one accepts it.
     refused: BTreeSet<usize>,
     /// Set if waiting is useless: all coordinators refuse this client, or another cluster has replaced
@@ -79,8 +78,7 @@ impl KnownCluster {
             routes: Routes::default(),
             refreshes: MapRefreshes::default(),
             lease: Lease::new(nonce),
-            #[cfg(feature = "shell")]
-            shared_version: ramkeep_wire::ProtocolVersion::default(),
+            shared_version: ProtocolVersion::default(),
             refused: BTreeSet::new(),
             fatal_error: None,
         }
@@ -127,8 +125,8 @@ impl KnownCluster {
     }
 
     /// The highest cluster version that the client has heard of.
-    #[cfg(feature = "shell")]
-    pub(super) fn version(&self) -> ramkeep_wire::ProtocolVersion {
+    #[inline]
+    pub(super) fn version(&self) -> ProtocolVersion {
         self.shared_version.max(self.conversation.peers().cluster_version())
     }
 

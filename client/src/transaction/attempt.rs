@@ -10,7 +10,8 @@
 //!  attempt 3   waits for its turn, reserves and reads k, and commits
 //! ```
 //!
-//! A reservation only orders the rivals. The commit checks the versions in any case.
+//! A reservation only orders the rivals. The commit checks the versions in any case. Each reservation has the
+//! [mode](UseMode) in which the attempts have used its key, so that readers do not wait for readers.
 //!
 //! # Invariants
 //! 1. An attempt reads a key from its master once. Later reads return that, or its own change.
@@ -20,7 +21,7 @@
 //! 4. Every key that may be reserved is tracked until that reservation ends or is released.
 //! 5. An add fails a transaction only if all its reads were valid at that moment (rule `add-to-committed-value`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,8 +29,8 @@ use ramkeep_wire::data::{Addition, Attributes, Op};
 use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
-use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
-use ramkeep_wire::{Micros, TableId, Version, WallTime};
+use ramkeep_wire::transaction::{Change, Priority, UseMode, Watch, WatchPurpose};
+use ramkeep_wire::{Micros, ProtocolVersion, TableId, Version, WallTime};
 
 use super::key_use::{KeyUse, PendingChange};
 use super::plan::{CommitKind, Prepares, WrittenVersions};
@@ -42,6 +43,9 @@ use crate::types::{NewObject, NewValue, Object, Outcome};
 /// conflict is enough if that attempt took [`MIN_HOLD`], because few such attempts fit into a
 /// deadline.
 const RESERVE_AFTER: u32 = 2;
+/// Number of conflicts after which all changed keys are reserved exclusively. A master that keeps declining the
+/// commit in one phase makes blind changes take locks, and they then exclude each other.
+const EXCLUSIVE_AFTER: u32 = 5;
 /// Lower bound on an attempt's expected run time, which is twice that of the previous attempt.
 const MIN_HOLD: Duration = Duration::from_millis(20);
 /// Reservations last for the expected run time, or for twice the previous attempt's duration with
@@ -85,7 +89,9 @@ pub struct Attempt {
     /// The expected run time of this attempt, and the duration of its reservations.
     expected_run_time: Duration,
     hold: Duration,
-    reserved: BTreeSet<TableKey>,
+    reserved: BTreeMap<TableKey, UseMode>,
+    /// The mode of a key that the transaction has not changed.
+    read_mode: UseMode,
     /// The error of the first invalid change.
     refused: Option<Error>,
     /// The error of the last read that failed.
@@ -145,7 +151,8 @@ impl Attempt {
             ticket: 0,
             expected_run_time: MIN_HOLD,
             hold: MIN_HOLD,
-            reserved: BTreeSet::new(),
+            reserved: BTreeMap::new(),
+            read_mode: UseMode::Exclusive,
             refused: None,
             failed: None,
             checks_every_read: false,
@@ -192,6 +199,7 @@ impl Attempt {
         let watch = Watch {
             priority: self.priority(now),
             hold: self.hold.min(self.deadline.since(now)),
+            mode: self.reserved.get(table_key).copied().unwrap_or_default(),
             purpose,
         };
         let mut value = Vec::with_capacity(17);
@@ -215,17 +223,16 @@ impl Attempt {
         let table_key = checked(table, key)?;
         let known = self.keys.get_mut(&table_key).and_then(KeyUse::view);
         let known = known.transpose().map_err(|status| Error::of_addition(status, table, key))?;
-        Ok(known.ok_or_else(|| self.fetch(now, table_key)))
+        Ok(known.ok_or_else(|| self.fetch(now, &table_key)))
     }
 
-    fn fetch(&mut self, now: Micros, table_key: TableKey) -> EncodedOperation {
-        let fetch = self.watch(now, &table_key, WatchPurpose::Read);
+    fn fetch(&mut self, now: Micros, table_key: &TableKey) -> EncodedOperation {
         // The key is noted before the answer, because a read that fails or is dropped may have
         // reserved it.
         if self.ticket != 0 {
-            self.reserved.insert(table_key);
+            self.reserved.entry(table_key.clone()).or_insert(self.read_mode);
         }
-        fetch
+        self.watch(now, table_key, WatchPurpose::Read)
     }
 
     /// Takes the result of an operation of [`Attempt::read`].
@@ -275,7 +282,7 @@ impl Attempt {
 
     /// The tables of its keys.
     #[cfg(feature = "shell")]
-    pub(crate) fn tables(&self) -> BTreeSet<TableId> {
+    pub(crate) fn tables(&self) -> std::collections::BTreeSet<TableId> {
         self.keys.keys().map(|(table, _)| *table).collect()
     }
 
@@ -371,7 +378,7 @@ impl Attempt {
                 unseen.extend(usage.seen.is_none().then(|| table_key.clone()));
             }
         }
-        unseen.into_iter().map(|table_key| self.fetch(now, table_key)).collect()
+        unseen.into_iter().map(|table_key| self.fetch(now, &table_key)).collect()
     }
 
     /// Whether the attempt has `ended` because of an add, and must end once more to validate its reads.
@@ -500,7 +507,7 @@ impl Attempt {
     }
 
     /// Evaluates how an attempt has `ended`. `commits` is false if its changes were discarded.
-    /// Returns `None` on success, and the operations of [`Attempt::repeat`] after a conflict.
+    /// Returns true on success, and false after a conflict, when [`Attempt::repeat`] must follow.
     ///
     /// # Errors
     /// The error that ends the transaction.
@@ -509,17 +516,16 @@ impl Attempt {
         now: Micros,
         commits: bool,
         ended: Result<(), Error>,
-        draw: impl FnOnce() -> (WallTime, u64),
-    ) -> Result<Option<Vec<EncodedOperation>>, Error> {
+    ) -> Result<bool, Error> {
         match (ended, self.failed.take()) {
             (Ok(()), _) => {
                 // Its prepares or validations have ended these reservations.
                 let has_ended =
                     |table_key: &_| self.keys.get(table_key).is_some_and(KeyUse::is_used);
-                self.reserved.retain(|table_key| !has_ended(table_key));
-                Ok(None)
+                self.reserved.retain(|table_key, _| !has_ended(table_key));
+                Ok(true)
             }
-            (Err(Error::Conflict), _) if now < self.deadline => Ok(Some(self.repeat(now, draw))),
+            (Err(Error::Conflict), _) if now < self.deadline => Ok(false),
             (Err(Error::Conflict), _) => Err(DEADLINE_EXCEEDED),
             // Prefer the error of the failed read, which names the cause.
             (Err(_), Some(cause)) if !commits => Err(cause),
@@ -529,12 +535,13 @@ impl Attempt {
 
     /// Begins the next attempt after a conflict. The returned operations run first, and their
     /// results go to [`Attempt::handle_reservations`]. `draw` gives the wall clock and a random number.
-    pub fn repeat(
+    pub fn repeat<L: Clone>(
         &mut self,
+        session: &ClientSession<L>,
         now: Micros,
         draw: impl FnOnce() -> (WallTime, u64),
     ) -> Vec<EncodedOperation> {
-        let keys = std::mem::take(&mut self.keys);
+        let mut keys = std::mem::take(&mut self.keys);
         let took = now.since(std::mem::replace(&mut self.waiting_since, now));
         let ran = now.since(std::mem::replace(&mut self.running_since, now));
         self.conflicts += 1;
@@ -552,8 +559,37 @@ impl Attempt {
             let age = now.since(self.began).as_micros() as u64;
             self.ticket = Priority::ticket(WallTime(wall.0.saturating_sub(age)), random);
         }
-        let used = keys.into_iter().filter(|(_, usage)| usage.is_used() && !usage.is_only_required);
-        used.map(|(table_key, _)| self.fetch(now, table_key)).collect()
+        if session.cluster_version() >= ProtocolVersion::V20 {
+            self.choose_modes(session, &keys);
+        }
+        keys.retain(|_, usage| usage.is_used() && !usage.is_only_required);
+        keys.into_keys().map(|table_key| self.fetch(now, &table_key)).collect()
+    }
+
+    /// Chooses the modes in which the next attempt reserves the `keys` of the last one. A key that has had
+    /// two modes stays exclusive.
+    fn choose_modes<L: Clone>(
+        &mut self,
+        session: &ClientSession<L>,
+        keys: &BTreeMap<TableKey, KeyUse>,
+    ) {
+        self.read_mode = UseMode::Shared;
+        let used = keys.iter().filter(|(_, usage)| usage.is_used());
+        let mut masters = used.clone().map(|((table, key), _)| session.master_of(*table, key));
+        let has_one_phase = self.conflicts < EXCLUSIVE_AFTER
+            && self.kind != CommitKind::Locking
+            && masters.next().is_some_and(|first| masters.all(|other| other == first));
+        for (table_key, usage) in used.filter(|(_, usage)| !usage.is_only_required) {
+            let mode = match (usage.is_changed(), usage.is_read) {
+                (false, _) => UseMode::Shared,
+                (true, false) if has_one_phase => UseMode::Blind,
+                (true, _) => UseMode::Exclusive,
+            };
+            let known = self.reserved.entry(table_key.clone()).or_insert(mode);
+            if *known != mode {
+                *known = UseMode::Exclusive;
+            }
+        }
     }
 
     /// Handles the results of the operations of [`Attempt::repeat`]. The attempt runs next.
@@ -585,7 +621,7 @@ impl Attempt {
 
     /// Releases all reservations, however the transaction has ended. Does not await the answers.
     pub fn release_reservations<L: Clone>(&mut self, session: &mut ClientSession<L>, now: Micros) {
-        for table_key in std::mem::take(&mut self.reserved) {
+        for table_key in std::mem::take(&mut self.reserved).into_keys() {
             let release = self.watch(now, &table_key, WatchPurpose::Validate);
             session.send_detached(now, &release.item());
         }

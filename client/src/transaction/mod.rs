@@ -3,14 +3,10 @@
 
 mod attempt;
 mod key_use;
-#[cfg(feature = "shell")]
-mod merging;
 mod plan;
 
 pub use self::attempt::{Attempt, Ending, Stamp};
 pub use self::key_use::PendingChange;
-#[cfg(feature = "shell")]
-pub(crate) use self::merging::{MergeRefusal, MergedCommit};
 pub use self::plan::{CommitKind, Prepares, WrittenVersions};
 pub(crate) use self::plan::{PlannedKey, StoredSize};
 #[cfg(feature = "shell")]

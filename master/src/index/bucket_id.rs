@@ -1,4 +1,4 @@
-//! Maps key hashes to buckets: the growth state, bucket ids, and the tags in index words.
+//! Maps spots to buckets: the growth state, bucket ids, and the tags in index words.
 //!
 //! Linear hashing in the order of spots ([`Spot`]). At level L there are 2^L buckets, bucket b for
 //! the spots whose top L bits are b. The first `split` of them have been replaced by two each:
@@ -9,13 +9,13 @@
 //! 1. At least 13 bits of a tag vary within a bucket, so false matches are rarer than one in a
 //!    thousand.
 
-use ramkeep_wire::{KeyHash, Spot};
+use ramkeep_wire::Spot;
 
 use super::reference::REFERENCE_BITS;
 
 /// Bits of a tag, which is stored above the reference in a word.
 const TAG_BITS: u32 = 64 - REFERENCE_BITS;
-/// Number of levels after which tags are recomputed from the hash. Other splits move words
+/// Number of levels after which tags are recomputed from the spot. Other splits move words
 /// unchanged, and read no key from the log.
 const LEVELS_PER_TAG: u32 = 4;
 /// The fewest bits in which the tags of one bucket can differ.
@@ -77,12 +77,7 @@ impl Growth {
     }
 
     #[inline]
-    pub(super) fn bucket_id(self, hash: KeyHash) -> BucketId {
-        self.bucket_id_at(hash.spot())
-    }
-
-    #[inline]
-    pub(super) fn bucket_id_at(self, spot: Spot) -> BucketId {
+    pub(super) fn bucket_id(self, spot: Spot) -> BucketId {
         let bucket = top_bits(spot, self.level);
         if bucket < self.split {
             let level = self.level + 1;
@@ -101,10 +96,10 @@ impl BucketId {
         (Spot(first), Spot(first | below))
     }
 
-    /// The tag of `hash` in a word of this bucket.
+    /// The tag of `spot` in a word of this bucket.
     #[inline]
-    pub(super) fn tag(self, hash: KeyHash) -> u64 {
-        hash.spot().0 << tag_base(self.level) >> REFERENCE_BITS
+    pub(super) fn tag(self, spot: Spot) -> u64 {
+        spot.0 << tag_base(self.level) >> REFERENCE_BITS
     }
 
     /// Whether a key of this bucket can have the tag in `word`.
@@ -163,23 +158,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_place_covers_its_hashes_and_its_tags_tell_where_they_split(
-            hash: u64, level in 0..MAX_LEVEL, split: u64,
+        fn a_place_covers_its_spots_and_its_tags_tell_where_they_split(
+            spot: u64, level in 0..MAX_LEVEL, split: u64,
         ) {
-            let hash = KeyHash(hash);
+            let spot = Spot(spot);
             let growth = Growth { level, split: split & ((1 << level) - 1) };
-            let bucket_id = growth.bucket_id(hash);
+            let bucket_id = growth.bucket_id(spot);
             let (first, last) = bucket_id.spots();
-            prop_assert!(first <= hash.spot() && hash.spot() <= last);
-            prop_assert_eq!(growth.bucket_id_at(first), bucket_id);
-            prop_assert_eq!(growth.bucket_id_at(last), bucket_id);
-            prop_assert!(bucket_id.tag(hash) < 1 << TAG_BITS);
-            let word = bucket_id.tag(hash) << REFERENCE_BITS | 1;
+            prop_assert!(first <= spot && spot <= last);
+            prop_assert_eq!(growth.bucket_id(first), bucket_id);
+            prop_assert_eq!(growth.bucket_id(last), bucket_id);
+            prop_assert!(bucket_id.tag(spot) < 1 << TAG_BITS);
+            let word = bucket_id.tag(spot) << REFERENCE_BITS | 1;
             let child = bucket_id.children()[usize::from(bucket_id.goes_to_second(word))];
             let (first, last) = child.spots();
-            prop_assert!(first <= hash.spot() && hash.spot() <= last);
+            prop_assert!(first <= spot && spot <= last);
             if bucket_id.split_keeps_tags() {
-                prop_assert_eq!(bucket_id.tag(hash), child.tag(hash));
+                prop_assert_eq!(bucket_id.tag(spot), child.tag(spot));
             }
         }
     }

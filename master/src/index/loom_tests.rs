@@ -16,11 +16,11 @@ fn reference(n: usize) -> Reference {
     Reference::new(Slot(1), n)
 }
 
-fn hash(n: usize) -> KeyHash {
-    KeyHash(((n as u64) << 56 | n as u64).rotate_right(16))
+fn hash(n: usize) -> Spot {
+    Spot((n as u64) << 56 | n as u64)
 }
 
-fn hash_of(reference: Reference) -> KeyHash {
+fn hash_of(reference: Reference) -> Spot {
     hash(reference.offset())
 }
 
@@ -73,7 +73,7 @@ fn loom_a_bucket_is_seen_whole_while_it_splits() {
             let mut seen = Vec::new();
             let range = index.bucket_at(Spot(0), &mut seen);
             assert_eq!(seen.iter().filter(|seen| seen.offset() < 0x80).count(), 2, "{seen:?}");
-            let whole = range.contains(&hash(0x81).spot());
+            let whole = range.contains(&hash(0x81));
             assert_eq!(seen.contains(&reference(0x81)), whole, "{seen:?} in {range:?}");
         });
         writer.insert(hash(0x82), reference(0x82), &hash_of).expect("there is room");
@@ -134,7 +134,7 @@ fn loom_a_bucket_is_seen_whole_while_an_entry_fills_a_gap() {
         let (index, mut writer) = index_of(2, &[1, 2, 0x81, 0x82, 3]);
         let reader = thread::spawn(move || {
             let mut seen = Vec::new();
-            index.bucket_at(hash(1).spot(), &mut seen);
+            index.bucket_at(hash(1), &mut seen);
             seen.retain(|seen| *seen != reference(1));
             seen.sort_unstable();
             assert_eq!(seen, [reference(2), reference(3)]);

@@ -1,7 +1,7 @@
-//! The index: from key hash to reference, read by many without locks, changed by one writer.
+//! The index: from the [`Spot`] of a key to its reference, read by many without locks, changed by one writer.
 //!
 //! A bucket is a cache line: seven words of (16-bit tag, 48-bit reference), 0 when empty, and a
-//! meta word of (32-bit version, link to an overflow bucket). Buckets are ordered by [`Spot`], like
+//! meta word of (32-bit version, link to an overflow bucket). Buckets are ordered by spot, like
 //! scans. Inserts grow the index bucket by bucket; [`IndexWriter::shrink`] shrinks it.
 //!
 //! A reader loads the growth state and walks the bucket's chain. After a miss it checks that the
@@ -25,7 +25,7 @@
 //! bit, and finds bucket 1 of level 3. Keys are only in the log. The tag saves reading those of other words.
 //!
 //! # Invariants
-//! 1. Every entry is in exactly one word of its hash's chain. A moving entry is briefly in two.
+//! 1. Every entry is in exactly one word of its spot's chain. A moving entry is briefly in two.
 //! 2. Removing or moving a word stores a new version in the chain's first bucket before the old
 //!    word is zeroed. Replacing a chain stores a new growth state before its overflow buckets are
 //!    reused or its memory is released. Versions are never reused, so a reader also detects a
@@ -51,13 +51,13 @@ use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
 use ramkeep_memory::{AtomicArray, CacheLine, WORDS_PER_LINE};
-use ramkeep_wire::{KeyHash, Spot};
+use ramkeep_wire::Spot;
 
 use bucket_id::{BucketId, Growth, MAX_LEVEL};
 use overflow::{Overflow, OverflowBuckets};
 pub use reference::{OFFSET_BITS, REFERENCE_BITS, Reference, SLOT_BITS};
 use sync::{AtomicWord, Ordering, Statistic, pause};
-pub use writer::{EntryHashes, IndexFull, IndexWriter};
+pub use writer::{EntrySpots, IndexFull, IndexWriter};
 
 /// The most bytes that the index grows by when `entries` entries are added.
 #[must_use]
@@ -130,19 +130,19 @@ impl Index {
         Ok((Arc::clone(&index), IndexWriter::new(index)))
     }
 
-    /// Finds the reference with this hash for which `matches` returns true.
+    /// Finds the reference with this spot for which `matches` returns true.
     ///
     /// Calls `matches` for references with the right tag, perhaps repeatedly, and perhaps for other
     /// keys. The caller must already hold a guard of the segment memory to read them.
     #[inline]
     pub fn lookup(
         &self,
-        hash: KeyHash,
+        spot: Spot,
         mut matches: impl FnMut(Reference) -> bool,
     ) -> Option<Reference> {
         loop {
-            let chain = self.chain(hash);
-            let tag = chain.bucket_id.tag(hash);
+            let chain = self.chain(spot);
+            let tag = chain.bucket_id.tag(spot);
             let found = self.walk(&chain, |word| {
                 if word >> REFERENCE_BITS != tag {
                     return None;
@@ -151,20 +151,20 @@ impl Index {
             });
             // The caller has compared the key of a hit, so it is right whatever has moved. A miss
             // may have overlooked a moving word.
-            if found.is_some() || self.unchanged(&chain, hash.spot()) {
+            if found.is_some() || self.unchanged(&chain, spot) {
                 return found;
             }
             pause();
         }
     }
 
-    /// Fast path: returns a reference with the tag of `hash` from the start of its chain, without
+    /// Fast path: returns a reference with the tag of `spot` from the start of its chain, without
     /// branching on its position. It nearly always belongs to the key. Only
     /// [`lookup`](Self::lookup) can show that a key is absent.
     #[inline(always)]
-    pub(crate) fn likely(&self, hash: KeyHash) -> Option<Reference> {
-        let chain = self.chain(hash);
-        let tag = chain.bucket_id.tag(hash);
+    pub(crate) fn likely(&self, spot: Spot) -> Option<Reference> {
+        let chain = self.chain(spot);
+        let tag = chain.bucket_id.tag(spot);
         let mut line = chain.first;
         for _ in 0..LIKELY_BUCKETS {
             let found = line[..ENTRIES].iter().rfold(0, |found, word| {
@@ -189,7 +189,7 @@ impl Index {
     pub fn bucket_at(&self, spot: Spot, references: &mut Vec<Reference>) -> RangeInclusive<Spot> {
         loop {
             references.clear();
-            let chain = self.chain_at(spot);
+            let chain = self.chain(spot);
             self.walk(&chain, |word| {
                 references.extend(Reference::of_word(word));
                 None::<()>
@@ -206,16 +206,16 @@ impl Index {
     }
 
     #[inline]
-    pub fn prefetch(&self, hash: KeyHash) {
-        let bucket_id = Growth::of_word(self.growth.load(Ordering::Acquire)).bucket_id(hash);
+    pub fn prefetch(&self, spot: Spot) {
+        let bucket_id = Growth::of_word(self.growth.load(Ordering::Acquire)).bucket_id(spot);
         self.level(bucket_id.level).prefetch(bucket_id.bucket as usize);
     }
 
-    /// Prefetches the first overflow bucket of `hash`, if any. Call once the bucket itself is
+    /// Prefetches the first overflow bucket of `spot`, if any. Call once the bucket itself is
     /// cached.
     #[inline]
-    pub fn prefetch_overflow(&self, hash: KeyHash) {
-        if let Some(next) = Overflow::linked(self.chain(hash).meta) {
+    pub fn prefetch_overflow(&self, spot: Spot) {
+        if let Some(next) = Overflow::linked(self.chain(spot).meta) {
             self.overflow.prefetch(next);
         }
     }
@@ -297,13 +297,8 @@ impl Index {
     }
 
     #[inline]
-    fn chain(&self, hash: KeyHash) -> Chain<'_> {
-        self.chain_at(hash.spot())
-    }
-
-    #[inline]
-    fn chain_at(&self, spot: Spot) -> Chain<'_> {
-        let bucket_id = Growth::of_word(self.growth.load(Ordering::Acquire)).bucket_id_at(spot);
+    fn chain(&self, spot: Spot) -> Chain<'_> {
+        let bucket_id = Growth::of_word(self.growth.load(Ordering::Acquire)).bucket_id(spot);
         let first = self.level(bucket_id.level).line(bucket_id.bucket as usize);
         // Load the version first: it tells later whether the other words moved.
         let meta = first[META].load(Ordering::Acquire);
@@ -333,7 +328,7 @@ impl Index {
     #[inline]
     fn unchanged(&self, chain: &Chain<'_>, spot: Spot) -> bool {
         let growth = Growth::of_word(self.growth.load(Ordering::Acquire));
-        growth.bucket_id_at(spot) == chain.bucket_id
+        growth.bucket_id(spot) == chain.bucket_id
             && chain.first[META].load(Ordering::Acquire) == chain.meta
     }
 }

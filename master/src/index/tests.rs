@@ -5,16 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use proptest::prelude::*;
 use ramkeep_memory::Slot;
+use ramkeep_wire::KeyHash;
 
 use super::writer::MAX_CHAIN;
 use super::*;
 
 /// Scrambles a number into a hash, reversibly, so that a reference can stand for its key.
-fn scramble(number: u64) -> KeyHash {
+fn scramble(number: u64) -> Spot {
     let mut x = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x ^= x >> 32;
     x = x.wrapping_mul(0xd6e8_feb8_6659_fd93);
-    KeyHash(x ^ x >> 32)
+    Spot(x ^ x >> 32)
 }
 
 fn reference(number: u64) -> Reference {
@@ -25,7 +26,7 @@ fn number(reference: Reference) -> u64 {
     u64::from(reference.slot().0) << 20 | (reference.offset() as u64 - 1)
 }
 
-fn hash_of_number(reference: Reference) -> KeyHash {
+fn hash_of_number(reference: Reference) -> Spot {
     scramble(number(reference))
 }
 
@@ -33,14 +34,14 @@ fn empty(max_buckets: usize) -> (Arc<Index>, IndexWriter) {
     Index::new(max_buckets).expect("address space")
 }
 
-fn scan(index: &Index, hash_of: impl Fn(Reference) -> KeyHash) -> Vec<Reference> {
+fn scan(index: &Index, hash_of: impl Fn(Reference) -> Spot) -> Vec<Reference> {
     let mut all = Vec::new();
     let mut bucket = Vec::new();
     let mut cursor = Spot(0);
     loop {
         let range = index.bucket_at(cursor, &mut bucket);
         assert!(range.contains(&cursor), "ranges leave nothing out");
-        all.extend(bucket.iter().filter(|&&seen| hash_of(seen).spot() >= cursor));
+        all.extend(bucket.iter().filter(|&&seen| hash_of(seen) >= cursor));
         match range.end().next() {
             Some(next) => cursor = next,
             None => return all,
@@ -59,10 +60,10 @@ fn a_lost_word_violates_the_invariants() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Insert(KeyHash),
+    Insert(Spot),
     Replace(usize),
     Remove(usize),
-    RemoveAbsent(KeyHash),
+    RemoveAbsent(Spot),
     /// Removes most entries, then shrinks the index.
     RemoveMost(usize),
 }
@@ -74,7 +75,7 @@ fn step() -> impl Strategy<Value = Step> {
         (0..4u64).prop_map(|crowd| crowd << 62 | 5),
         (0..200u64).prop_map(|low| 0x8000_0000_0000_0000 | low),
     ]
-    .prop_map(KeyHash);
+    .prop_map(|hash| KeyHash(hash).spot());
     prop_oneof![
         8 => hash.clone().prop_map(Step::Insert),
         2 => any::<usize>().prop_map(Step::Replace),
@@ -89,7 +90,7 @@ proptest! {
     #[test]
     fn the_index_holds_what_a_sorted_map_holds(steps in prop::collection::vec(step(), 1..600)) {
         let (index, mut writer) = empty(64);
-        let mut model: BTreeMap<Reference, KeyHash> = BTreeMap::new();
+        let mut model: BTreeMap<Reference, Spot> = BTreeMap::new();
         let mut fresh = 0;
         for step in steps {
             let pick = |at: usize| model.iter().nth(at % model.len().max(1)).map(|(r, h)| (*r, *h));
@@ -253,12 +254,12 @@ fn a_full_index_refuses_and_goes_on_with_what_it_has() {
 #[test]
 fn hashes_that_are_all_the_same_make_a_long_chain_and_nothing_worse() {
     let (index, mut writer) = empty(1 << 10);
-    let same = |_: Reference| KeyHash(u64::MAX);
+    let same = |_: Reference| Spot(u64::MAX);
     for n in 0..500 {
-        writer.insert(KeyHash(u64::MAX), reference(n), &same).unwrap();
+        writer.insert(Spot(u64::MAX), reference(n), &same).unwrap();
     }
     for n in 0..500 {
-        assert!(index.lookup(KeyHash(u64::MAX), |seen| number(seen) == n).is_some());
+        assert!(index.lookup(Spot(u64::MAX), |seen| number(seen) == n).is_some());
     }
     writer.check_invariants();
 }
@@ -331,8 +332,8 @@ fn readers_find_what_stays_while_the_writer_works() {
 /// A fake log with one entry that is temporarily unreadable.
 struct Corrupt(std::cell::Cell<bool>);
 
-impl EntryHashes for Corrupt {
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
+impl EntrySpots for Corrupt {
+    fn spot_of(&self, reference: Reference) -> Option<Spot> {
         let is_lost = self.0.get() && number(reference) == 7;
         (!is_lost).then(|| hash_of_number(reference))
     }
@@ -358,7 +359,7 @@ fn nothing_is_lost_while_the_log_can_not_say_where_an_entry_belongs() {
 }
 
 /// Inserts the entries that the index does not refuse as crowded, and counts them.
-fn admitted(writer: &mut IndexWriter, count: u64, hash: fn(Reference) -> KeyHash) -> u64 {
+fn admitted(writer: &mut IndexWriter, count: u64, hash: fn(Reference) -> Spot) -> u64 {
     let mut admitted = 0;
     for new in (0..count).map(reference) {
         if !writer.is_crowded(hash(new)) {
@@ -372,7 +373,7 @@ fn admitted(writer: &mut IndexWriter, count: u64, hash: fn(Reference) -> KeyHash
 #[test]
 fn no_bucket_is_filled_with_keys_that_were_chosen_for_it() {
     let (_, mut writer) = empty(1 << 16);
-    let of_one_bucket = |new| KeyHash((hash_of_number(new).0 >> 40).rotate_right(16));
+    let of_one_bucket = |new| Spot(hash_of_number(new).0 >> 40);
     let most = 8 * MAX_CHAIN;
     assert!(admitted(&mut writer, 20_000, of_one_bucket) < most);
 }
@@ -383,7 +384,7 @@ fn keys_that_nobody_chose_are_never_too_many() {
     assert_eq!(admitted(&mut writer, 100_000, hash_of_number), 100_000);
     // The hashes of one tablet of a table that is spread over 4,096 masters.
     let (_, mut writer) = empty(1 << 16);
-    let of_small_tablet = |new| KeyHash(hash_of_number(new).0 >> 12);
+    let of_small_tablet = |new| KeyHash(hash_of_number(new).0 >> 12).spot();
     assert_eq!(admitted(&mut writer, 100_000, of_small_tablet), 100_000);
 }
 
@@ -395,7 +396,7 @@ fn chosen_keys_with_different_tags_do_not_fill_a_bucket_either() {
     }
     let of_one_bucket = |new| match number(new) {
         100_000.. => hash_of_number(new),
-        _ => KeyHash((hash_of_number(new).0 >> 16).rotate_right(16)),
+        _ => Spot(hash_of_number(new).0 >> 16),
     };
     assert!(admitted(&mut writer, 20_000, of_one_bucket) < 9 * MAX_CHAIN);
 }
@@ -403,7 +404,7 @@ fn chosen_keys_with_different_tags_do_not_fill_a_bucket_either() {
 /// The numbers below `count`, in the order in which a scan or a move meets their keys.
 fn in_scan_order(count: u64) -> Vec<u64> {
     let mut numbers = Vec::from_iter(0..count);
-    numbers.sort_by_cached_key(|n| scramble(*n).spot());
+    numbers.sort_by_cached_key(|n| scramble(*n));
     numbers
 }
 

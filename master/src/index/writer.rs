@@ -11,7 +11,7 @@ use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use ramkeep_memory::CacheLine;
-use ramkeep_wire::{KeyHash, Spot};
+use ramkeep_wire::Spot;
 
 use super::bucket_id::{BucketId, Growth, MIN_VARYING_TAG_BITS};
 use super::overflow::{FreeOverflow, Overflow};
@@ -47,19 +47,19 @@ const LINK_MASK: u64 = (1 << VERSION_SHIFT) - 1;
 #[error("the index is full")]
 pub struct IndexFull;
 
-/// Gives the index the key hashes of log entries, which some splits and merges need.
-pub trait EntryHashes {
-    /// The key hash of the indexed entry at `reference`. `None` if its memory is corrupt.
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash>;
+/// Gives the index the spots of log entries, which some splits and merges need.
+pub trait EntrySpots {
+    /// The spot of the indexed entry at `reference`. `None` if its memory is corrupt.
+    fn spot_of(&self, reference: Reference) -> Option<Spot>;
 
-    /// Hints that `hash_of` will soon be called for `reference`.
+    /// Hints that `spot_of` will soon be called for `reference`.
     fn prefetch_key(&self, reference: Reference) {
         let _ = reference;
     }
 }
 
-impl<F: Fn(Reference) -> KeyHash> EntryHashes for F {
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
+impl<F: Fn(Reference) -> Spot> EntrySpots for F {
+    fn spot_of(&self, reference: Reference) -> Option<Spot> {
         Some(self(reference))
     }
 }
@@ -124,17 +124,17 @@ impl IndexWriter {
     /// [`IndexFull`] if there is no bucket for it; nothing has changed then.
     pub fn insert(
         &mut self,
-        hash: KeyHash,
+        spot: Spot,
         reference: Reference,
-        hashes: &impl EntryHashes,
+        spots: &impl EntrySpots,
     ) -> Result<(), IndexFull> {
-        let bucket_id = self.growth.bucket_id(hash);
-        let word = bucket_id.tag(hash) << REFERENCE_BITS | reference.bits();
+        let bucket_id = self.growth.bucket_id(spot);
+        let word = bucket_id.tag(spot) << REFERENCE_BITS | reference.bits();
         // The word goes in before any split, which could replace `bucket_id`.
         self.add(bucket_id, word)?;
         self.entries += 1;
         for _ in 0..SPLITS_PER_INSERT {
-            if !self.should_split() || !self.split_next(hashes) {
+            if !self.should_split() || !self.split_next(spots) {
                 break;
             }
         }
@@ -144,18 +144,18 @@ impl IndexWriter {
 
     /// Splits up to `limit` buckets while the index [is small](Index::is_small_for) for `entries`.
     /// Returns false if it cannot grow.
-    pub fn grow_for(&mut self, entries: u64, limit: usize, hashes: &impl EntryHashes) -> bool {
-        (0..limit).all(|_| !self.index.is_small_for(entries) || self.split_next(hashes))
+    pub fn grow_for(&mut self, entries: u64, limit: usize, spots: &impl EntrySpots) -> bool {
+        (0..limit).all(|_| !self.index.is_small_for(entries) || self.split_next(spots))
     }
 
-    /// Whether the chain of `hash` has enough collisions to indicate hash flooding. Each operation
+    /// Whether the chain of `spot` has enough collisions to indicate hash flooding. Each operation
     /// on such a chain is slow.
     #[must_use]
     #[inline]
-    pub fn is_crowded(&self, hash: KeyHash) -> bool {
-        let bucket_id = self.growth.bucket_id(hash);
+    pub fn is_crowded(&self, spot: Spot) -> bool {
+        let bucket_id = self.growth.bucket_id(spot);
         let is_long = self.chain(bucket_id).nth(SHORT_CHAIN).is_some();
-        is_long && self.is_flooded(bucket_id, hash)
+        is_long && self.is_flooded(bucket_id, spot)
     }
 
     /// Honest keys can be dense in a small index, because moves and scans go in the order of buckets.
@@ -164,10 +164,10 @@ impl IndexWriter {
     /// around the rest. So a chain may be as long as all the buckets that it would become in a full
     /// master. That allowance halves with each level, so chosen keys use it up as they grow the index.
     #[cold]
-    fn is_flooded(&self, bucket_id: BucketId, hash: KeyHash) -> bool {
+    fn is_flooded(&self, bucket_id: BucketId, spot: Spot) -> bool {
         let buckets = self.chain(bucket_id).count() as u64;
         let has_same_tag = |word: &&AtomicWord| {
-            word.load(Ordering::Relaxed) >> REFERENCE_BITS == bucket_id.tag(hash)
+            word.load(Ordering::Relaxed) >> REFERENCE_BITS == bucket_id.tag(spot)
         };
         let words = self.chain(bucket_id).flat_map(|line| &line[..ENTRIES]);
         // Chains get long, too, if there is no memory for more buckets.
@@ -186,9 +186,9 @@ impl IndexWriter {
 
     /// Merges up to `limit` pairs of buckets while the index is sparse. Returns whether work
     /// remains.
-    pub fn shrink(&mut self, limit: usize, hashes: &impl EntryHashes) -> bool {
+    pub fn shrink(&mut self, limit: usize, spots: &impl EntrySpots) -> bool {
         for _ in 0..limit {
-            if !self.is_sparse() || !self.merge_last(hashes) {
+            if !self.is_sparse() || !self.merge_last(spots) {
                 return false;
             }
         }
@@ -202,27 +202,27 @@ impl IndexWriter {
 
     #[must_use]
     #[inline]
-    pub fn has(&self, hash: KeyHash, reference: Reference) -> bool {
-        self.find(self.growth.bucket_id(hash), hash, reference).is_some()
+    pub fn has(&self, spot: Spot, reference: Reference) -> bool {
+        self.find(self.growth.bucket_id(spot), spot, reference).is_some()
     }
 
     /// Atomically replaces `old` with `new`. Returns false if `old` is not in the index.
     #[inline]
-    pub fn replace(&mut self, hash: KeyHash, old: Reference, new: Reference) -> bool {
-        let bucket_id = self.growth.bucket_id(hash);
-        let Some(found) = self.find(bucket_id, hash, old) else {
+    pub fn replace(&mut self, spot: Spot, old: Reference, new: Reference) -> bool {
+        let bucket_id = self.growth.bucket_id(spot);
+        let Some(found) = self.find(bucket_id, spot, old) else {
             return false;
         };
         // No word moves, so the version stays. A reader gets the old entry or the new one.
-        found.store(bucket_id.tag(hash) << REFERENCE_BITS | new.bits(), Ordering::Release);
+        found.store(bucket_id.tag(spot) << REFERENCE_BITS | new.bits(), Ordering::Release);
         true
     }
 
     /// Removes an entry. Returns false if it is not in the index.
-    pub fn remove(&mut self, hash: KeyHash, reference: Reference) -> bool {
+    pub fn remove(&mut self, spot: Spot, reference: Reference) -> bool {
         let version = self.next_version();
-        let bucket_id = self.growth.bucket_id(hash);
-        let Some(found) = self.find(bucket_id, hash, reference) else {
+        let bucket_id = self.growth.bucket_id(spot);
+        let Some(found) = self.find(bucket_id, spot, reference) else {
             return false;
         };
         let first = self.first_line(bucket_id);
@@ -265,7 +265,7 @@ impl IndexWriter {
         let mut overflow = 0;
         let mut next = Some(Spot(0));
         while let Some(spot) = next {
-            let bucket_id = self.growth.bucket_id_at(spot);
+            let bucket_id = self.growth.bucket_id(spot);
             for (depth, line) in self.chain(bucket_id).enumerate() {
                 let used = check_bucket(bucket_id, line);
                 assert!(depth == 0 || used > 0, "{bucket_id:?} has an empty overflow bucket");
@@ -298,13 +298,8 @@ impl IndexWriter {
     }
 
     #[inline]
-    fn find(
-        &self,
-        bucket_id: BucketId,
-        hash: KeyHash,
-        reference: Reference,
-    ) -> Option<&AtomicWord> {
-        let sought = bucket_id.tag(hash) << REFERENCE_BITS | reference.bits();
+    fn find(&self, bucket_id: BucketId, spot: Spot, reference: Reference) -> Option<&AtomicWord> {
+        let sought = bucket_id.tag(spot) << REFERENCE_BITS | reference.bits();
         let mut line = self.first_line(bucket_id);
         loop {
             // Avoid a branch on the word's position, which is unpredictable.
@@ -364,7 +359,7 @@ impl IndexWriter {
     }
 
     /// Undoes the last split. Returns false if overflow buckets are lacking or an entry is corrupt.
-    pub(super) fn merge_last(&mut self, hashes: &impl EntryHashes) -> bool {
+    pub(super) fn merge_last(&mut self, spots: &impl EntrySpots) -> bool {
         let growth = self.growth.before();
         let bucket_id = BucketId { level: growth.level, bucket: growth.split };
         let mut scratch = std::mem::take(&mut self.scratch);
@@ -376,7 +371,7 @@ impl IndexWriter {
         // buckets.
         let enough = self.free.left() >= scratch.words.len() / ENTRIES;
         let keeps = bucket_id.split_keeps_tags();
-        let merges = enough && (keeps || self.retag(bucket_id, &mut scratch.words, hashes));
+        let merges = enough && (keeps || self.retag(bucket_id, &mut scratch.words, spots));
         if merges {
             self.write_chain(bucket_id, &scratch.words);
             self.release_ahead(growth);
@@ -399,21 +394,21 @@ impl IndexWriter {
     }
 
     /// Splits the next bucket into two of the next level. Returns false if the index cannot grow.
-    pub(super) fn split_next(&mut self, hashes: &impl EntryHashes) -> bool {
+    pub(super) fn split_next(&mut self, spots: &impl EntrySpots) -> bool {
         let growth = self.growth;
         let bucket_id = BucketId { level: growth.level, bucket: growth.split };
         if growth.level == self.index.max_level || !self.index.reserve_level(growth.level + 1) {
             return false;
         }
         if !bucket_id.split_keeps_tags() {
-            self.prefetch_keys(bucket_id, hashes);
+            self.prefetch_keys(bucket_id, spots);
         }
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         self.gather(bucket_id, &mut scratch);
         // Two chains never take more overflow buckets than the one they come from.
         let enough = self.free.left() >= scratch.overflow.len();
-        let splits = enough && self.distribute(bucket_id, &mut scratch.words, hashes);
+        let splits = enough && self.distribute(bucket_id, &mut scratch.words, spots);
         if splits {
             self.publish_growth(growth.next(), &mut scratch);
             self.release_behind(growth);
@@ -423,13 +418,13 @@ impl IndexWriter {
     }
 
     /// Prefetches the keys that the split after the next few will read.
-    fn prefetch_keys(&self, next: BucketId, hashes: &impl EntryHashes) {
+    fn prefetch_keys(&self, next: BucketId, spots: &impl EntrySpots) {
         let bucket = next.bucket + SPLITS_AHEAD;
         if bucket < 1 << next.level {
             let words = &self.first_line(BucketId { bucket, ..next })[..ENTRIES];
             let words = words.iter().map(|word| word.load(Ordering::Relaxed));
             let references = words.filter_map(Reference::of_word);
-            references.for_each(|reference| hashes.prefetch_key(reference));
+            references.for_each(|reference| spots.prefetch_key(reference));
         }
     }
 
@@ -448,7 +443,7 @@ impl IndexWriter {
         &mut self,
         bucket_id: BucketId,
         words: &mut [u64],
-        hashes: &impl EntryHashes,
+        spots: &impl EntrySpots,
     ) -> bool {
         // Partitioned in place: the first bucket's words, then the second's.
         let mut firsts = 0;
@@ -462,7 +457,7 @@ impl IndexWriter {
         let (of_first, of_second) = words.split_at_mut(firsts);
         let keeps = bucket_id.split_keeps_tags();
         let known =
-            keeps || (self.retag(first, of_first, hashes) && self.retag(second, of_second, hashes));
+            keeps || (self.retag(first, of_first, spots) && self.retag(second, of_second, spots));
         if known {
             self.write_chain(first, of_first);
             self.write_chain(second, of_second);
@@ -472,11 +467,11 @@ impl IndexWriter {
 
     /// Recomputes the tags of `words` for `bucket_id`. Returns false if an entry does not hash to
     /// `bucket_id`.
-    fn retag(&mut self, bucket_id: BucketId, words: &mut [u64], hashes: &impl EntryHashes) -> bool {
+    fn retag(&mut self, bucket_id: BucketId, words: &mut [u64], spots: &impl EntrySpots) -> bool {
         let references = words.iter().copied().filter_map(Reference::of_word);
-        references.for_each(|reference| hashes.prefetch_key(reference));
+        references.for_each(|reference| spots.prefetch_key(reference));
         for word in words {
-            let Some(known) = retag(bucket_id, *word, hashes) else {
+            let Some(known) = retag(bucket_id, *word, spots) else {
                 self.corrupt = Reference::of_word(*word);
                 return false;
             };
@@ -572,10 +567,10 @@ fn fill(line: &CacheLine, words: &[u64], meta: u64) {
 }
 
 /// The word with its tag for `bucket_id`. `None` if its entry is unreadable or hashes elsewhere.
-fn retag(bucket_id: BucketId, word: u64, hashes: &impl EntryHashes) -> Option<u64> {
+fn retag(bucket_id: BucketId, word: u64, spots: &impl EntrySpots) -> Option<u64> {
     let reference = Reference::of_word(word)?;
     let (first, last) = bucket_id.spots();
-    let hash = hashes.hash_of(reference)?;
-    let belongs = (first..=last).contains(&hash.spot());
-    belongs.then(|| bucket_id.tag(hash) << REFERENCE_BITS | reference.bits())
+    let spot = spots.spot_of(reference)?;
+    let belongs = (first..=last).contains(&spot);
+    belongs.then(|| bucket_id.tag(spot) << REFERENCE_BITS | reference.bits())
 }

@@ -10,7 +10,7 @@ use ramkeep_wire::entry::{NewEntry, Tombstone};
 use ramkeep_wire::{SegmentId, Spot, Version, extract};
 
 use crate::index::Reference;
-use crate::state::{AdoptedObject, Entries, Outflow, RefusedOp, work};
+use crate::state::{AdoptedObject, Entries, Outflow, Owned, RefusedOp, work};
 use crate::store::{Store, Writer, uncopied, uncopied_at};
 
 /// Maximum bytes of a part, unless its only entry is longer.
@@ -128,18 +128,18 @@ impl PartBuilder<'_> {
             for &reference in &bucket {
                 let object = self.entries.object(reference);
                 self.writer.charge(object.map_or(0, |object| work::of_lookup(object.key)));
-                let location = object.map(|object| (object, self.entries.hash(&object)));
+                let owned =
+                    object.map(|object| Owned::of_object(&object, self.entries.hash(&object)));
                 // A corrupt key or table no longer hashes to its bucket.
-                let Some((object, hash)) =
-                    location.filter(|(_, hash)| spots.contains(&hash.spot()))
-                else {
+                let Some(owned) = owned.filter(|owned| spots.contains(&owned.spot())) else {
                     self.writer.verify(self.guard, reference)?;
                     continue;
                 };
-                let leaves = self.outflow.ranges.tablet_of(object.table.base(), hash).is_some();
-                let is_due = !is_adopting || (at..=end).contains(&hash.spot());
+                let leaves =
+                    self.outflow.ranges.tablet_of(owned.table().base(), owned.hash()).is_some();
+                let is_due = !is_adopting || (at..=end).contains(&owned.spot());
                 if leaves && is_due && !self.put(reference)? {
-                    self.outflow.mark_dirty(object.table, object.key, Version(0));
+                    self.outflow.mark_dirty(owned.table(), owned.key(), Version(0));
                     is_full = true;
                 }
             }
@@ -160,7 +160,7 @@ impl PartBuilder<'_> {
             return Ok((false, last));
         };
         let mut is_full = false;
-        for adopted in objects.iter().filter(|adopted| adopted.hash.spot() <= last) {
+        for adopted in objects.iter().filter(|adopted| adopted.spot() <= last) {
             let object = adopted.object();
             let leaves = self.outflow.ranges.tablet_of(object.table.base(), adopted.hash).is_some();
             if leaves && !self.put_adopted(adopted) {

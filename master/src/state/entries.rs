@@ -2,7 +2,7 @@
 
 use ramkeep_memory::{Guard, SegmentMemory};
 use ramkeep_wire::entry::{Object, object_in_memory};
-use ramkeep_wire::{KeyHash, KeyHasher};
+use ramkeep_wire::{KeyHash, KeyHasher, Spot};
 
 use crate::index::{Index, Reference};
 use crate::state::tablets::Owned;
@@ -54,7 +54,7 @@ impl<'g> Entries<'g> {
     /// The object of a key.
     #[inline(always)]
     pub(crate) fn find(self, index: &Index, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
-        if let Some(likely) = index.likely(owned.hash())
+        if let Some(likely) = index.likely(owned.spot())
             && let Some(found) = self.of_key(likely, owned)
         {
             return Some(found);
@@ -72,7 +72,7 @@ impl<'g> Entries<'g> {
     #[inline(never)]
     fn search(self, index: &Index, owned: Owned<'_>) -> Option<LocatedObject<'g>> {
         let mut found = None;
-        index.lookup(owned.hash(), |reference| {
+        index.lookup(owned.spot(), |reference| {
             found = self.of_key(reference, owned);
             found.is_some()
         })?;
@@ -87,9 +87,9 @@ impl<'g> Entries<'g> {
         hashes: &[KeyHash],
         likely: &mut [Option<Reference>],
     ) {
-        hashes.iter().for_each(|hash| index.prefetch(*hash));
+        hashes.iter().for_each(|hash| index.prefetch(hash.spot()));
         for (likely, hash) in likely.iter_mut().zip(hashes) {
-            *likely = index.likely(*hash);
+            *likely = index.likely(hash.spot());
             if let Some(reference) = likely {
                 self.memory.prefetch(reference.slot(), reference.offset());
             }
@@ -104,10 +104,10 @@ impl<'g> Entries<'g> {
         }
     }
 
-    /// Prefetches the first object whose tag matches `hash`.
+    /// Prefetches the first object whose tag matches `spot`.
     #[inline]
-    pub(crate) fn prefetch_likely(self, index: &Index, hash: KeyHash) {
-        if let Some(reference) = index.likely(hash) {
+    pub(crate) fn prefetch_likely(self, index: &Index, spot: Spot) {
+        if let Some(reference) = index.likely(spot) {
             self.prefetch(reference);
         }
     }
@@ -115,6 +115,11 @@ impl<'g> Entries<'g> {
     #[inline]
     pub(crate) fn hash(self, object: &Object<'_>) -> KeyHash {
         self.hasher.hash(object.table, object.key)
+    }
+
+    #[inline]
+    pub(crate) fn spot(self, object: &Object<'_>) -> Spot {
+        Spot::of_entry(object.table, object.key, self.hash(object))
     }
 
     #[inline]

@@ -77,7 +77,7 @@ pub(crate) use sorted::{
 };
 pub(crate) use tablets::{are_valid_ranges, first_overlap, overlap, single_hash, whole, width};
 pub(crate) use transactions::{
-    LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey, Watcher,
+    LockFilter, ParkedRead, ReaderKind, Records, Transactions, WatchedKey, Watcher, mode_of,
 };
 pub(crate) use waits::{EndedWait, OpenWait, ParkedWaits, WaitInbox, WaitSubject};
-pub(crate) use work::{CountedHashes, SLICE_WORK};
+pub(crate) use work::{CountedSpots, SLICE_WORK};

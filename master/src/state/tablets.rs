@@ -11,7 +11,7 @@ use ramkeep_wire::data::{HashRanges, Status};
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::transaction::{Participant, RecordKey};
-use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, TableId, Version};
+use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, Spot, TableId, Version};
 
 use crate::state::answer::{MutationAnswer, RefusedOp};
 
@@ -34,6 +34,12 @@ impl<'k> Owned<'k> {
         self.hash
     }
 
+    /// The key's place in the index.
+    #[inline]
+    pub fn spot(self) -> Spot {
+        Spot::of_entry(self.table, self.key, self.hash)
+    }
+
     #[inline]
     pub fn key(self) -> &'k [u8] {
         self.key
@@ -50,8 +56,8 @@ impl<'k> Owned<'k> {
         Owned { table, hash, key }
     }
 
-    /// The proof for an object in an adopted tablet.
-    pub(crate) fn adopted(object: &Object<'k>, hash: KeyHash) -> Self {
+    /// The proof for an object that is stored here, in the log or in an adopted segment.
+    pub(crate) fn of_object(object: &Object<'k>, hash: KeyHash) -> Self {
         Self { table: object.table, hash, key: object.key }
     }
 

@@ -7,9 +7,9 @@
 
 use std::cell::Cell;
 
-use ramkeep_wire::KeyHash;
+use ramkeep_wire::Spot;
 
-use crate::index::{EntryHashes, Reference};
+use crate::index::{EntrySpots, Reference};
 use crate::state::entries::Entries;
 
 /// The work of one step of bulk work: about 50 to 100 small objects.
@@ -38,13 +38,13 @@ pub(crate) fn of_index_change(sort_key: &[u8]) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBudget(pub(crate) u64);
 
-/// Gives the hash index the hashes for its splits and merges, and counts that work.
-pub(crate) struct CountedHashes<'g> {
+/// Gives the hash index the spots for its splits and merges, and counts that work.
+pub(crate) struct CountedSpots<'g> {
     entries: Entries<'g>,
     work: Cell<u64>,
 }
 
-impl<'g> CountedHashes<'g> {
+impl<'g> CountedSpots<'g> {
     #[inline]
     pub(crate) fn new(entries: Entries<'g>) -> Self {
         let work = Cell::new(0);
@@ -57,11 +57,11 @@ impl<'g> CountedHashes<'g> {
     }
 }
 
-impl EntryHashes for CountedHashes<'_> {
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
+impl EntrySpots for CountedSpots<'_> {
+    fn spot_of(&self, reference: Reference) -> Option<Spot> {
         let object = self.entries.object(reference)?;
         self.work.set(self.work() + of_lookup(object.key));
-        Some(self.entries.hash(&object))
+        Some(self.entries.spot(&object))
     }
 
     #[inline]

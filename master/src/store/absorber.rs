@@ -168,7 +168,7 @@ fn collect(
         let copy = replica.entry_at(at, buffer)?;
         let len = copy.bytes().len();
         if let Some(adopted) = AdoptedObject::of(copy, store.hasher()) {
-            store.index().prefetch(adopted.hash);
+            store.index().prefetch(adopted.spot());
             batch.push(Candidate { at, adopted });
         }
         at += len;
@@ -187,19 +187,19 @@ fn absorb_batch(
     let guard = store.pin();
     if let Some(adoption) = &writer.adoptions.active {
         let index = adoption.replicas.index();
-        batch.iter().for_each(|candidate| index.prefetch(candidate.adopted.hash));
+        batch.iter().for_each(|candidate| index.prefetch(candidate.adopted.spot()));
     }
     for &Candidate { at, ref adopted } in batch {
         let object = adopted.object();
-        let hash = adopted.hash;
+        let owned = Owned::of_object(&object, adopted.hash);
         // A move may have begun since the last check.
         let may_copy = !writer.moves_mut().is_active() && !writer.indexes.free_unused();
         let adoption = writer.adoptions.active.as_ref().filter(|_| may_copy).ok_or(at)?;
         // The object must be its key's newest, still belong here, and not have been copied or
         // overwritten by a client.
-        let is_wanted = adoption.replicas.has(hash, Reference::new(slot, at))
-            && adoption.covers(object.table, hash)
-            && writer.current(&guard, Owned::adopted(&object, hash)).is_none();
+        let is_wanted = adoption.replicas.has(owned.spot(), Reference::new(slot, at))
+            && adoption.covers(object.table, adopted.hash)
+            && writer.current(&guard, owned).is_none();
         if !is_wanted {
             continue;
         }

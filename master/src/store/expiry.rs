@@ -109,7 +109,7 @@ impl ExpirySearch<'_> {
         }
         self.writer.charge(work::of_lookup(object.key));
         let hash = self.store.hasher().hash(object.table, object.key);
-        if !self.writer.index().has(hash, own.first) {
+        if !self.writer.index().has(hash.spot(), own.first) {
             return None;
         }
         let Some(owned) = self.tablets.owned_at(object.table, object.key, hash) else {

@@ -313,20 +313,21 @@ impl Follower {
             if !is_foreign
                 && let Some(hash) = self.record_metadata(&entry, LogPosition::new(id, at as u32))
             {
-                self.replicas.index().prefetch(hash);
+                let spot = entry.spot(hash);
+                self.replicas.index().prefetch(spot);
                 let victim = overwritten_segment(&entry).filter(|_| walk.is_next_head);
                 let last_in = victim.and_then(|victim| self.slots.get(&victim).copied());
                 let reference = Reference::new(walk.slot, at);
-                batch.push(NewKeyEntry { entry, hash, reference, last_in });
+                batch.push(NewKeyEntry { entry, spot, reference, last_in });
             }
         });
         let at = end.filter(|_| !is_foreign).ok_or(DamagedLoan(id))?;
-        batch.iter().for_each(|new| self.replicas.index().prefetch_overflow(new.hash));
+        batch.iter().for_each(|new| self.replicas.index().prefetch_overflow(new.spot));
         for (turn, new) in batch.iter().enumerate() {
             if let Some(later) = batch.get(turn + PREFETCH_DISTANCE)
                 && later.last_in.is_none()
             {
-                self.replicas.prefetch_likely(later.hash);
+                self.replicas.prefetch_likely(later.spot);
             }
             self.is_invalidated |= !self.replicas.record(new)?;
         }
@@ -392,13 +393,14 @@ impl Follower {
                     && let Some((_, hash)) =
                         entry.table_and_hash(self.tablets.hasher()).filter(|_| at > 0)
                 {
-                    self.replicas.index().prefetch(hash);
-                    batch.push((hash, Reference::new(walk.slot, at)));
+                    let spot = entry.spot(hash);
+                    self.replicas.index().prefetch(spot);
+                    batch.push((spot, Reference::new(walk.slot, at)));
                 }
             });
         let at = end.ok_or(DamagedLoan(id))?;
-        batch.iter().for_each(|(hash, _)| self.replicas.index().prefetch_overflow(*hash));
-        batch.into_iter().for_each(|(hash, reference)| self.replicas.forget(hash, reference));
+        batch.iter().for_each(|(spot, _)| self.replicas.index().prefetch_overflow(*spot));
+        batch.into_iter().for_each(|(spot, reference)| self.replicas.forget(spot, reference));
         self.walk = Some(Walk { at, ..walk });
         Ok(())
     }

@@ -38,21 +38,21 @@ impl Store {
         let mut first = None;
         let item = Items::read(payload).ok()?.next_into(&mut first).ok()??;
         let hash = self.hasher().hash(item.table, item.key);
-        self.index().prefetch(hash);
+        self.index().prefetch(hash.spot());
         Some(hash)
     }
 
     /// Prefetches the object of a key whose bucket was prefetched.
     pub fn prefetch_object(&self, hash: KeyHash) {
-        self.entries(&self.pin()).prefetch_likely(self.index(), hash);
+        self.entries(&self.pin()).prefetch_likely(self.index(), hash.spot());
     }
 
     /// Prefetches several keys together, so that their cache misses overlap. It is only a hint, and
     /// pays off for about a dozen keys.
     #[inline]
     pub fn prefetch(&self, guard: &Guard, keys: &[Owned<'_>]) {
-        keys.iter().for_each(|owned| self.index().prefetch(owned.hash()));
+        keys.iter().for_each(|owned| self.index().prefetch(owned.spot()));
         let entries = self.entries(guard);
-        keys.iter().for_each(|owned| entries.prefetch_likely(self.index(), owned.hash()));
+        keys.iter().for_each(|owned| entries.prefetch_likely(self.index(), owned.spot()));
     }
 }

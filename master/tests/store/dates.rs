@@ -1,19 +1,16 @@
 //! Dated reads tell since when a key has had its state.
 
-use std::time::Duration;
-
 use ramkeep_master::store::Store;
 use ramkeep_wire::TableId;
 use ramkeep_wire::data::{Op, ReadDates, Status};
-use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{Change, Watch, WatchPurpose};
 
 use super::transactions::{filled, locks};
 use crate::rig::{Reply, plain, whole};
 
 fn read(store: &Store, key: &[u8]) -> Reply {
     let mut item = Vec::new();
-    Watch { priority: Priority::default(), hold: Duration::ZERO, purpose: WatchPurpose::Date }
-        .write(&mut item);
+    Watch { purpose: WatchPurpose::Date, ..Watch::default() }.write(&mut item);
     plain(store, Op::Watch, key, &item)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_master::store::{DataSession, Store};
 use ramkeep_wire::access::{Access, AccessChange, Rights, Scope};
 use ramkeep_wire::data::{Op, Status};
-use ramkeep_wire::transaction::{Change, Decision, Priority, Shrinks, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{Change, Decision, Priority, Shrinks, Watch};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, WallTime};
 
 use super::ranges::{indexed, request, value};
@@ -42,7 +42,7 @@ fn reserve(store: &Store, client: &mut Connection, began: WallTime, now: u64) ->
             age: began.until(wall(now)).unwrap_or_default(),
         },
         hold: Duration::from_secs(3_600),
-        purpose: WatchPurpose::Read,
+        ..Watch::default()
     };
     let mut item = Vec::new();
     watch.write(&mut item);

@@ -6,15 +6,25 @@ use ramkeep_master::store::Store;
 use ramkeep_wire::Micros;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::limits::MAX_IN_FLIGHT_ITEMS;
-use ramkeep_wire::transaction::{Priority, Watch, WatchPurpose};
+use ramkeep_wire::transaction::{Priority, UseMode, Watch, WatchPurpose};
 
 use super::waits::answers;
 use crate::rig::{Connection, Reply, TABLE, ask, store};
 
 fn send(store: &Store, connection: &mut Connection, ticket: u64, purpose: WatchPurpose) {
+    send_in_mode(store, connection, ticket, purpose, UseMode::Exclusive);
+}
+
+fn send_in_mode(
+    store: &Store,
+    connection: &mut Connection,
+    ticket: u64,
+    purpose: WatchPurpose,
+    mode: UseMode,
+) {
     let priority = Priority { ticket, age: Duration::ZERO };
     let mut item = Vec::new();
-    Watch { priority, hold: Duration::from_secs(1), purpose }.write(&mut item);
+    Watch { priority, hold: Duration::from_secs(1), mode, purpose }.write(&mut item);
     connection.send(store, &[ask(Op::Watch, b"k", &item)]);
 }
 
@@ -81,4 +91,26 @@ fn the_heartbeats_of_a_long_line_are_spread_over_time() {
         woken.iter().sum::<usize>() == 1_000 && woken.iter().all(|count| *count < 80),
         "{woken:?}"
     );
+}
+
+#[test]
+fn those_who_share_a_mode_are_woken_together_up_to_the_next_rival() {
+    for (mode, rival) in [(UseMode::Shared, UseMode::Blind), (UseMode::Blind, UseMode::Exclusive)] {
+        let store = store(false, 4_096, 8);
+        let [mut rivals, mut crowd, mut late] = [(); 3].map(|()| Connection::default());
+        let read = |connection: &mut Connection, tickets: std::ops::Range<u64>, mode| {
+            tickets.for_each(|it| send_in_mode(&store, connection, it, WatchPurpose::Read, mode));
+            let replies = answers(&store, connection);
+            let served = replies.iter().filter(|reply| reply.status == Status::Absent).count();
+            (served, replies.len() - served)
+        };
+        assert_eq!(read(&mut rivals, 1..2, rival), (1, 0));
+        assert_eq!(read(&mut crowd, 100..600, mode), (0, 2), "only the front polls");
+        assert_eq!(read(&mut rivals, 700..701, rival), (0, 0));
+        assert_eq!(read(&mut late, 800..900, mode), (0, 0));
+        send(&store, &mut rivals, 1, WatchPurpose::Validate);
+        assert_eq!(read(&mut crowd, 100..101, mode), (1, 498), "the first wakes the others");
+        assert_eq!(read(&mut crowd, 101..600, mode), (499, 0));
+        assert_eq!(answers(&store, &mut late), []);
+    }
 }

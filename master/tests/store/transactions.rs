@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use ramkeep_master::store::Store;
+use ramkeep_master::store::{Store, Tablets};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::limits::MAX_COMMIT_GRACE_PERIOD;
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::transaction::{
     Change, Decision, Intent, Participant, Prepare, Priority, RecordKind, Shrinks, TransactionId,
-    Vote, Watch, WatchPurpose, write_peer,
+    Vote, Watch, write_peer,
 };
 use ramkeep_wire::{
     ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId, Version, WallTime,
@@ -93,7 +93,7 @@ fn reserve_or_park(
     key: &[u8],
     priority: Priority,
 ) -> Option<Reply> {
-    let watch = Watch { priority, hold: Duration::from_millis(100), purpose: WatchPurpose::Read };
+    let watch = Watch { priority, hold: Duration::from_millis(100), ..Watch::default() };
     let mut item = Vec::new();
     watch.write(&mut item);
     client.wall = NOW;
@@ -133,6 +133,42 @@ fn readers_share_a_lock_that_keeps_writers_out() {
     assert_eq!(plain(&store, Op::Write, b"k", b"").status, Status::RetryLater);
     decide(&store, 2, b"k", Decision::Commit);
     assert_eq!(plain(&store, Op::Write, b"k", b"").version, Version(2));
+}
+
+#[test]
+fn a_thousand_shared_locks_outlive_a_crash_and_crowd_no_bucket() {
+    let store = store(true, 4_096, 200);
+    assert!((1..=1_000).all(|client| locks(&store, client, b"k", Change::Read, b"")));
+    let store = recovered(&store);
+    for client in 1..=1_000 {
+        assert_eq!(plain(&store, Op::Write, b"k", b"new").status, Status::RetryLater);
+        assert_eq!(vote(&store, client, b"k"), Some(Vote::Locked));
+        decide(&store, client, b"k", Decision::Commit);
+    }
+    // The key is created beside a thousand commit records.
+    assert_eq!(plain(&store, Op::Write, b"k", b"new").status, Status::Ok);
+}
+
+#[test]
+fn the_sweep_removes_no_lock_before_its_object() {
+    let store = store(true, 64 << 10, 16);
+    let keys = Vec::from_iter((1..=50_u64).map(|client| (client, client.to_le_bytes())));
+    for (client, key) in &keys {
+        assert_eq!(plain(&store, Op::Write, key, b"old").status, Status::Ok);
+        assert!(locks(&store, *client, key, Change::Write, b"new"));
+    }
+    // A reader that has stalled still has these tablets.
+    let tablets = Tablets::clone(&store.tablets());
+    _ = store.drop_tables(&[TABLE]);
+    while store.writer().sweep(&store.pin(), 1) {
+        for (client, key) in &keys {
+            let has_object =
+                store.read(&store.pin(), tablets.owned(TABLE, key).unwrap()).object.is_some();
+            let lock = store.peers_of(participant(*client, key), RecordKind::Lock);
+            assert!(lock.is_some() || !has_object, "key {client} is unlocked");
+        }
+    }
+    assert_eq!(store.next_record(), None);
 }
 
 #[test]
@@ -310,6 +346,8 @@ fn the_locks_of_a_large_commit_are_left_to_its_client_for_a_bounded_time() {
 }
 
 planted::caught! {
+    ramkeep_master::mutants::SWEEP_LOCK_FIRST => the_sweep_removes_no_lock_before_its_object,
+    ramkeep_master::mutants::READERS_EXCLUDE_READERS => a_thousand_shared_locks_outlive_a_crash_and_crowd_no_bucket,
     ramkeep_master::mutants::NO_GRACE_PERIOD => the_locks_of_a_large_commit_are_left_to_its_client_for_a_bounded_time,
     ramkeep_master::mutants::READ_IGNORES_LOCK => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,
     ramkeep_master::mutants::SCAN_IGNORES_LOCKS => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,

@@ -1,4 +1,4 @@
-//! One caller's trouble stays its own, although callers share a client, a lock and merged commits.
+//! One caller's trouble stays its own, although callers share a client and a lock.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, suspend};
 
 const DEADLINE: Duration = Duration::from_secs(4);
-/// More than a lock has permits, so that commits wait and are merged.
 const TASKS: u8 = 30;
 
 async fn write_under(

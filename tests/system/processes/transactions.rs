@@ -139,6 +139,21 @@ async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() ->
 }
 
 #[tokio::test]
+async fn readers_of_one_key_do_not_conflict_across_masters() -> Result<(), Error> {
+    let (_cluster, client, table) = start().await;
+    table.write("tenant", "settings").await?;
+    let charge = async |number: u32| {
+        let mut tx = client.transaction();
+        assert!(tx.read(&table, "tenant").await?.is_some());
+        tx.write(&table, format!("receipt/{number}"), "done");
+        tx.commit().await
+    };
+    futures_util::future::try_join_all((0..128).map(charge)).await?;
+    // A writer gets the key once the shared locks have ended.
+    table.write("tenant", "other settings").await.map(drop)
+}
+
+#[tokio::test]
 async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> Result<(), Error> {
     let (_cluster, client, table) = start().await;
     let (_other, _, foreign) = start().await;

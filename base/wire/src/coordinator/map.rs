@@ -57,7 +57,9 @@ impl MappedTable {
     /// A tablet whose master has crashed, and that no other serves yet.
     #[must_use]
     pub fn down_tablet(&self) -> Option<&Tablet> {
-        self.tablets.iter().find(|it| matches!(it.state, TabletState::Down | TabletState::Recovering))
+        self.tablets
+            .iter()
+            .find(|it| matches!(it.state, TabletState::Down | TabletState::Recovering))
     }
 }
 

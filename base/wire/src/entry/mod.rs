@@ -25,7 +25,7 @@ mod encode;
 
 use crate::bytes::Reader;
 use crate::certificate::{Certificate, SegmentKind};
-use crate::hash::{KeyHash, KeyHasher};
+use crate::hash::{KeyHash, KeyHasher, Spot};
 use crate::ids::{ClientId, ClusterId, RpcId, SegmentId, ServerId, TableId, Version};
 use crate::limits::{MAX_KEY, MAX_RPC_WINDOW};
 use crate::time::WallTime;
@@ -248,6 +248,17 @@ pub fn completion_len(counter: bool) -> usize {
 }
 
 impl Entry<'_> {
+    /// The entry's place in the index, given its `hash` from [`Self::table_and_hash`].
+    #[must_use]
+    #[inline(always)]
+    pub fn spot(&self, hash: KeyHash) -> Spot {
+        match self {
+            Self::Object(Object { table, key, .. })
+            | Self::Tombstone(Tombstone { table, key, .. }) => Spot::of_entry(*table, key, hash),
+            _ => hash.spot(),
+        }
+    }
+
     /// The table and key hash that decide which tablet the entry belongs to.
     #[must_use]
     #[inline(always)]

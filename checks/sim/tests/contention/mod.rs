@@ -1,5 +1,6 @@
 //! Transactions on hot keys and above a quota, by the cores of client and master in virtual time.
 
+mod bursts;
 mod required;
 mod rig;
 mod trips;
@@ -23,7 +24,7 @@ struct Body {
     reads: &'static [&'static str],
     /// How long it computes after its reads.
     takes: Duration,
-    /// `None` removes the key.
+    /// `None` removes the key. The key `own` is another one for each task.
     changes: &'static [(&'static str, Option<&'static str>)],
 }
 
@@ -43,6 +44,7 @@ enum TaskStage {
 
 /// One transaction, as `Client::transact` runs it.
 struct Task {
+    number: u64,
     body: Body,
     attempt: Attempt,
     stage: TaskStage,
@@ -54,7 +56,9 @@ struct Task {
 
 impl Task {
     fn new(rig: &mut Rig, body: Body, deadline: Duration) -> Self {
+        rig.tasks += 1;
         Self {
+            number: rig.tasks,
             body,
             attempt: Attempt::new(rig.now).until(rig.now + deadline),
             stage: TaskStage::Reserving,
@@ -104,10 +108,11 @@ impl Task {
             TaskStage::ComputingUntil(_) => self.commit(rig)?,
             TaskStage::Committing => {
                 let ended = results.remove(0).map(drop);
-                match self.attempt.settle(now, true, ended, || (rig.wall(), random))? {
-                    Some(fetches) => self.fetch(rig, TaskStage::Reserving, fetches),
-                    None => return Ok(Some(())),
+                if self.attempt.settle(now, true, ended)? {
+                    return Ok(Some(()));
                 }
+                let fetches = self.attempt.repeat(&rig.session, now, || (rig.wall(), random));
+                self.fetch(rig, TaskStage::Reserving, fetches);
             }
         }
         Ok(None)
@@ -133,6 +138,8 @@ impl Task {
         for (key, value) in self.body.changes {
             let object = value
                 .map(|value| NewObject { value: NewValue::Bytes(value.as_bytes()), ttl: None });
+            let key =
+                if *key == "own" { format!("own/{}", self.number) } else { (*key).to_owned() };
             self.attempt.put(TABLE, key.as_bytes(), object);
         }
         let Ending::Commit(prepares) = self.attempt.ending(rig.now)? else {

@@ -21,7 +21,7 @@ fn commit(rig: &mut Rig, required: Version) -> Result<(), Error> {
     task.attempt.require_version(TABLE, "lock".into(), required);
     task.commit(rig)?;
     (0..10).for_each(|_| rig.step());
-    let reserved = task.attempt.repeat(rig.now + LONG / 2, || (rig.wall(), 0));
+    let reserved = task.attempt.repeat(&rig.session, rig.now + LONG / 2, || (rig.wall(), 0));
     assert_eq!(reserved.len(), TRANSFER.changes.len(), "a retry leaves the lock free for renewals");
     rig.session.take(task.begun.remove(0).unwrap()).map(drop)
 }

@@ -26,6 +26,8 @@ pub(crate) struct Rig {
     pub(crate) session: ClientSession<()>,
     pub(crate) store: Store,
     pub(crate) now: Micros,
+    /// The number of tasks that have begun.
+    pub(crate) tasks: u64,
     connection: DataSession,
     /// The number of that connection in the client.
     number: u64,
@@ -90,6 +92,7 @@ impl Rig {
             store: Store::new(config).unwrap(),
             now: Micros(1_000_000),
             connection: DataSession::new(None),
+            tasks: 0,
             number: 0,
         };
         rig.store.take_tablets(&[WHOLE]).unwrap();

@@ -11,9 +11,8 @@ use ramkeep_rpc::clock;
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
 
-/// How many commits that require one lock may run at once. As many earlier commits may still have their
-/// commit records, and a master keeps at most 24 locks and commit records for one key.
-const COMMIT_PERMITS: u32 = 10;
+/// How many commits that require one lock may run at once. A renewal waits until these have ended.
+const COMMIT_PERMITS: u32 = 1_024;
 /// After a write has waited for shared locks, its master refuses new shared locks for as long as the write
 /// has waited, up to this time. The gate stays closed for that time too, because a commit would fail.
 const MAX_WRITERS_TURN: Duration = Duration::from_millis(10);

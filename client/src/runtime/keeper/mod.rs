@@ -16,7 +16,7 @@
 //! | `host.rs` | runs a lock's operations on the keeper's shards |
 //! | `alarm.rs` | has timers that keep counting while the machine is suspended |
 //! | `commit_gate.rs` | limits the commits that require a lock, and pauses them during a renewal |
-//! | `commit_queue.rs` | merges the commits that have to wait |
+//! | `commit_queue.rs` | runs the commits that have to wait |
 //! | `turns.rs` | orders those commits with the holder's calls of `set_value` |
 //! | `listing.rs` | keeps a group member in its group's list |
 //!
@@ -46,7 +46,7 @@ use tokio::task::LocalSet;
 use self::alarm::AlarmClock;
 pub(super) use self::commit_gate::CommitGate;
 use self::commit_queue::CommitQueue;
-pub(super) use self::commit_queue::{CommitTry, LARGE_GROUP, QueuedCommit};
+pub(super) use self::commit_queue::{CommitTry, QueuedCommit};
 use self::host::KeeperHost;
 pub(crate) use self::host::unless;
 pub(crate) use self::listing::{KeeperReply, KeptListing};

@@ -117,24 +117,6 @@ impl<L: Clone> ClientSession<L> {
         Some(&self.cluster.routes().table(table)?.tablets)
     }
 
-    /// The masters of a commit's keys, sorted. Empty if the commit can take one phase according to the cached
-    /// map.
-    #[cfg(feature = "shell")]
-    pub(crate) fn masters_of_two_phases(&self, prepares: &Prepares) -> Vec<ServerId> {
-        if crate::session::one_phase::is_possible(prepares, &self.cluster) {
-            return Vec::new();
-        }
-        let mut masters = Vec::from_iter(
-            prepares
-                .keys
-                .iter()
-                .map(|planned| self.master_of(planned.table, &planned.key).unwrap_or_default()),
-        );
-        masters.sort_unstable();
-        masters.dedup();
-        masters
-    }
-
     /// Begins a commit of at least one key.
     pub(crate) fn commit(
         &mut self,

@@ -109,7 +109,6 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// The highest cluster version that the session has heard of.
-    #[cfg(feature = "shell")]
     pub(crate) fn cluster_version(&self) -> ramkeep_wire::ProtocolVersion {
         self.cluster.version()
     }

@@ -40,6 +40,10 @@ impl AdoptedObject {
     pub(crate) fn object(&self) -> Object<'_> {
         self.copy.object().expect("it was verified as an object")
     }
+
+    pub(crate) fn spot(&self) -> Spot {
+        Owned::of_object(&self.object(), self.hash).spot()
+    }
 }
 
 /// The adopted object of a key that is being removed. It needs a tombstone of its own, or a recovery of this
@@ -51,7 +55,7 @@ impl Adoption {
     /// The newest entry of a key in the replicas, if its tablet is adopted.
     fn newest(&self, owned: Owned<'_>) -> Result<Option<KeyEntry>, DamagedLoan> {
         if self.covers(owned.table(), owned.hash()) {
-            self.replicas.find(owned.table(), owned.key(), owned.hash())
+            self.replicas.find(owned.table(), owned.key(), owned.spot())
         } else {
             Ok(None)
         }
@@ -134,13 +138,13 @@ impl Adoptions {
     /// Counts a tombstone of `len` bytes, and removes its victim from the index of the replicas.
     pub(crate) fn record_tombstone(
         &mut self,
-        hash: KeyHash,
+        spot: Spot,
         victim: Option<AdoptedVictim>,
         len: usize,
     ) {
         let adoption = self.active.as_mut().expect("only an adoption has victims");
         if let Some(AdoptedVictim(reference)) = victim {
-            adoption.replicas.forget(hash, reference);
+            adoption.replicas.forget(spot, reference);
         }
         adoption.tombstones += len as u64;
     }
@@ -169,7 +173,10 @@ impl Adoptions {
             for reference in bucket {
                 let Some(entry) = adoption.replicas.slots.entry(reference)? else { continue };
                 let hash = entry.hash(adoption.tablets.hasher());
-                if !entry.is_tombstone && hash.spot() >= at && adoption.covers(entry.table, hash) {
+                if !entry.is_tombstone
+                    && entry.spot(hash) >= at
+                    && adoption.covers(entry.table, hash)
+                {
                     objects.push(AdoptedObject { copy: entry.copy, hash });
                 }
             }

@@ -18,10 +18,10 @@ use std::io;
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{Entry, Object};
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::{KeyHash, KeyHasher, SegmentId, TableId, Version};
+use ramkeep_wire::{KeyHash, KeyHasher, SegmentId, Spot, TableId, Version};
 
 use super::lent::{CopyBuffer, LentReplica, VerifiedEntry};
-use crate::index::{EntryHashes, Index, IndexWriter, Reference};
+use crate::index::{EntrySpots, Index, IndexWriter, Reference};
 use crate::state::entries::{LINE, PREFETCHED_LINES};
 use crate::state::sorted::SortedIndexes;
 
@@ -70,6 +70,10 @@ impl KeyEntry {
         hasher.hash(self.table, self.key())
     }
 
+    pub(super) fn spot(&self, hash: KeyHash) -> Spot {
+        Spot::of_entry(self.table, self.key(), hash)
+    }
+
     /// `None` for a tombstone.
     fn object(&self) -> Option<Object<'_>> {
         self.copy.object()
@@ -80,7 +84,7 @@ impl KeyEntry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NewKeyEntry<'a> {
     pub(crate) entry: Entry<'a>,
-    pub(crate) hash: KeyHash,
+    pub(crate) spot: Spot,
     pub(crate) reference: Reference,
     /// The slot of the replica that has the key's previous entry, if the caller knows it.
     pub(crate) last_in: Option<Slot>,
@@ -183,12 +187,13 @@ impl ReplicaSlots {
     }
 }
 
-impl EntryHashes for ReplicaSlots {
+impl EntrySpots for ReplicaSlots {
     /// Verifies the whole entry before it hashes the key. The index notices a wrong hash only if that hash
     /// belongs to another bucket. A damaged key that hashes to the same bucket would get a wrong tag, and the
     /// key would seem absent even after the repair.
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
-        Some(self.entry(reference).ok()??.hash(&self.hasher))
+    fn spot_of(&self, reference: Reference) -> Option<Spot> {
+        let entry = self.entry(reference).ok()??;
+        Some(entry.spot(entry.hash(&self.hasher)))
     }
 
     fn prefetch_key(&self, reference: Reference) {
@@ -235,13 +240,13 @@ impl ReplicaIndex {
     }
 
     /// Whether the index references this entry.
-    pub(crate) fn has(&self, hash: KeyHash, reference: Reference) -> bool {
-        self.index.has(hash, reference)
+    pub(crate) fn has(&self, spot: Spot, reference: Reference) -> bool {
+        self.index.has(spot, reference)
     }
 
     /// Prefetches the entry that probably belongs to a key whose bucket was prefetched.
-    pub(crate) fn prefetch_likely(&self, hash: KeyHash) {
-        if let Some(likely) = self.index().likely(hash) {
+    pub(crate) fn prefetch_likely(&self, spot: Spot) {
+        if let Some(likely) = self.index().likely(spot) {
             self.slots.prefetch_key(likely);
         }
     }
@@ -251,10 +256,10 @@ impl ReplicaIndex {
         &self,
         table: TableId,
         key: &[u8],
-        hash: KeyHash,
+        spot: Spot,
     ) -> Result<Option<KeyEntry>, DamagedLoan> {
         let mut found = Ok(None);
-        self.index().lookup(hash, |reference| match self.slots.entry(reference) {
+        self.index().lookup(spot, |reference| match self.slots.entry(reference) {
             Ok(Some(entry)) if entry.table == table && entry.key() == key => {
                 found = Ok(Some(entry));
                 true
@@ -289,11 +294,11 @@ impl ReplicaIndex {
         }
         match old {
             Some(old) => {
-                let replaced = self.index.replace(new.hash, old, new.reference);
+                let replaced = self.index.replace(new.spot, old, new.reference);
                 assert!(replaced, "the index lost the entry that was found in it");
                 self.drop_reference(old);
             }
-            None if self.index.insert(new.hash, new.reference, &self.slots).is_err() => {
+            None if self.index.insert(new.spot, new.reference, &self.slots).is_err() => {
                 return Ok(false);
             }
             None => {
@@ -319,7 +324,7 @@ impl ReplicaIndex {
     fn only_candidate(&self, new: &NewKeyEntry<'_>) -> Option<Reference> {
         let slot = new.last_in?;
         let mut first = None;
-        let second = self.index().lookup(new.hash, |reference| {
+        let second = self.index().lookup(new.spot, |reference| {
             reference.slot() == slot && *first.get_or_insert(reference) != reference
         });
         planted::hook!(FOLLOW_FIRST_CANDIDATE => return first);
@@ -349,7 +354,7 @@ impl ReplicaIndex {
         let Self { index, slots, compared, .. } = self;
         let mut rank = None;
         let mut damaged = None;
-        let found = index.index().lookup(new.hash, |reference| {
+        let found = index.index().lookup(new.spot, |reference| {
             let Some(indexed) = slots.at(reference.slot()) else {
                 return false;
             };
@@ -369,8 +374,8 @@ impl ReplicaIndex {
     }
 
     /// Takes an entry out of the index, if it is there.
-    pub(crate) fn forget(&mut self, hash: KeyHash, reference: Reference) {
-        if !self.index.remove(hash, reference) {
+    pub(crate) fn forget(&mut self, spot: Spot, reference: Reference) {
+        if !self.index.remove(spot, reference) {
             return;
         }
         self.drop_reference(reference);

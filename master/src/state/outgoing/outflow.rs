@@ -53,7 +53,7 @@ impl Outflow {
     #[inline(never)]
     pub(crate) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
         // A key ahead of the cursor needs no mark, because the walk will send its latest state.
-        let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
+        let is_sent = self.cursor.is_none_or(|next| owned.spot() < next);
         planted::hook!(MOVE_MISSES_REMOVALS if removed > Version(0) => let is_sent = false);
         let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
         if is_sent && tablet.is_some() {

@@ -15,6 +15,7 @@
 //!   grow. A restart or a move renews the growth that a lying client can gain.
 
 mod parked;
+mod queues;
 mod readers;
 mod records;
 mod reservations;
@@ -22,7 +23,8 @@ mod validation;
 
 use std::sync::Arc;
 
-use ramkeep_wire::transaction::{Change, Lock, Priority};
+use ramkeep_wire::data::RejectRules;
+use ramkeep_wire::transaction::{Change, Lock, Priority, UseMode};
 use ramkeep_wire::{KeyHash, TableId};
 
 use crate::state::clock::WallClock;
@@ -39,6 +41,15 @@ pub(crate) use validation::{WatchedKey, Watcher};
 
 /// The unit of locking: a table and a key hash.
 pub(crate) type KeyLocation = (TableId, KeyHash);
+
+/// The mode in which a commit uses a key. `takes_lock` is false if the commit has one phase.
+pub(crate) fn mode_of(change: Change, rules: RejectRules, takes_lock: bool) -> UseMode {
+    match change {
+        Change::Read => UseMode::Shared,
+        _ if takes_lock || rules != RejectRules::default() => UseMode::Exclusive,
+        _ => UseMode::Blind,
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Transactions {
@@ -71,14 +82,20 @@ impl Transactions {
     pub(crate) fn takes_turn(
         &mut self,
         location: KeyLocation,
-        change: Change,
+        mode: UseMode,
         priority: Priority,
         wall: WallClock<'_>,
     ) -> bool {
-        self.records.admits(location, change)
-            && (change == Change::Read || !self.readers.pause(location, wall))
+        !self.records.is_closing(location.0)
+            && !self.is_blocked(location, mode, wall)
             && (self.reservations.is_empty()
-                || self.reservations.take_turn(location, priority, change, wall.now()))
+                || self.reservations.take_turn(location, priority, mode, wall.now()))
+    }
+
+    /// Whether a lock or a starving reader keeps even the oldest transaction from using a key.
+    fn is_blocked(&mut self, location: KeyLocation, mode: UseMode, wall: WallClock<'_>) -> bool {
+        self.records.excludes(location, mode)
+            || (mode != UseMode::Shared && self.readers.pause(location, wall))
     }
 
     pub(crate) fn check_invariants(&self) {

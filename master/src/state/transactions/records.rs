@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. The filter counts every write lock. A reader whose key has a count of zero skips the table.
 //! 2. A count falls only after the change is in the index, so such a reader sees the change.
+//! 3. A key can have any number of shared locks and commit records. No question about a key walks them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,15 +15,15 @@ use std::time::Duration;
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::limits::MAX_COMMIT_GRACE_PERIOD;
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId, weight};
+use ramkeep_wire::transaction::{
+    Change, Lock, Participant, RecordKind, TransactionId, UseMode, weight,
+};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
 
 use super::KeyLocation;
 use crate::state::quotas::Quotas;
 use crate::state::tablets::Tablets;
 
-/// Maximum records per key. They share a chain of the index, which must stay short.
-const MAX_RECORDS_PER_KEY: usize = 24;
 /// Number of counters in the filter. Keys share them by hash.
 const STRIPES: usize = 4_096;
 
@@ -65,8 +66,6 @@ impl LockFilter {
 struct KnownRecord {
     /// The sequence number, which orders records by age.
     number: u64,
-    /// Whether the record is a write lock.
-    changes: bool,
     /// The bytes that it holds of its table's quota.
     growth: u32,
     bytes: u32,
@@ -81,7 +80,9 @@ pub(crate) type RecordId = (Participant, RecordKind);
 /// The locks and commit records in the index, ordered by the key that they cover.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
-    known: BTreeMap<RecordId, KnownRecord>,
+    known: BTreeMap<(RecordKind, Participant), KnownRecord>,
+    /// The locks among them that change their keys, each with its number.
+    write_locks: BTreeMap<Participant, u64>,
     filter: Arc<LockFilter>,
     next: u64,
     /// Total bytes of the records' entries.
@@ -97,15 +98,15 @@ pub(crate) struct Records {
     closing: BTreeSet<TableId>,
 }
 
-/// All records of the keys from `first` to `last` of a table.
-fn span(table: TableId, first: KeyHash, last: KeyHash) -> RangeInclusive<RecordId> {
+/// All participants with the keys from `first` to `last` of a table.
+fn span(table: TableId, first: KeyHash, last: KeyHash) -> RangeInclusive<Participant> {
     let of = |hash, id: u64| Participant {
         table,
         hash,
         transaction: TransactionId { client: ClientId(id), first: RpcId(id) },
         index: id as u16,
     };
-    (of(first, 0), RecordKind::Lock)..=(of(last, u64::MAX), RecordKind::Commit)
+    of(first, 0)..=of(last, u64::MAX)
 }
 
 /// The [`weight`] that the commit of a lock adds.
@@ -126,25 +127,27 @@ impl Records {
 
     /// Registers a record that was added to the index.
     pub(crate) fn added(&mut self, record: &Object<'_>, quotas: &mut Quotas) {
-        let Some(id @ (participant, kind)) = Participant::of_key(record.table, record.key) else {
+        let Some((participant, kind)) = Participant::of_key(record.table, record.key) else {
             return;
         };
         let lock = Lock::read(record.value).filter(|_| kind == RecordKind::Lock);
         let known = KnownRecord {
             number: self.next,
-            changes: lock.is_some_and(|lock| lock.intent.change != Change::Read),
             growth: lock.map_or(0, |lock| lock.growth),
             bytes: record.entry_len() as u32,
             weight: weight(1, (record.key.len() + record.value.len()) as u64) as u32,
             adds: lock.as_ref().map_or(0, weight_added) as u32,
         };
-        self.known.insert(id, known);
+        self.known.insert((kind, participant), known);
         self.next += 1;
         self.bytes += u64::from(known.bytes);
         *self.by_transaction.entry(participant.transaction).or_default() += u64::from(known.bytes);
         self.weight += u64::from(known.weight);
         self.adds += u64::from(known.adds);
-        self.filter.add(participant.hash, known.changes.into());
+        if lock.is_some_and(|lock| lock.intent.change != Change::Read) {
+            self.write_locks.insert(participant, known.number);
+            self.filter.add(participant.hash, 1);
+        }
         if known.growth > 0 {
             quotas.changed(participant.table, 0, known.growth as usize);
         }
@@ -152,10 +155,10 @@ impl Records {
 
     /// Unregisters a record that was removed from the index.
     pub(crate) fn removed(&mut self, record: &Object<'_>, quotas: &mut Quotas) {
-        let id = Participant::of_key(record.table, record.key);
-        let Some(((participant, _), known)) = id.and_then(|id| self.known.remove_entry(&id)) else {
+        let Some((participant, kind)) = Participant::of_key(record.table, record.key) else {
             return;
         };
+        let Some(known) = self.known.remove(&(kind, participant)) else { return };
         self.bytes -= u64::from(known.bytes);
         if let Entry::Occupied(mut own) = self.by_transaction.entry(participant.transaction) {
             *own.get_mut() -= u64::from(known.bytes);
@@ -166,7 +169,9 @@ impl Records {
         }
         self.weight -= u64::from(known.weight);
         self.adds -= u64::from(known.adds);
-        self.filter.add(participant.hash, -i32::from(known.changes));
+        if kind == RecordKind::Lock && self.write_locks.remove(&participant).is_some() {
+            self.filter.add(participant.hash, -1);
+        }
         if known.growth > 0 {
             quotas.changed(participant.table, known.growth as usize, 0);
         }
@@ -176,22 +181,17 @@ impl Records {
         self.by_transaction.get(&transaction).copied().unwrap_or(0)
     }
 
-    fn of(&self, location: KeyLocation) -> impl Iterator<Item = (&RecordId, &KnownRecord)> {
-        let (table, hash) = location;
-        self.known.range(span(table, hash, hash))
+    fn has_in(&self, kind: RecordKind, span: RangeInclusive<Participant>) -> bool {
+        self.known.range((kind, *span.start())..=(kind, *span.end())).next().is_some()
     }
 
     pub(crate) fn has(&self, participant: &Participant, kind: RecordKind) -> bool {
-        self.known.contains_key(&(*participant, kind))
-    }
-
-    /// Whether a key has a record of any kind.
-    pub(crate) fn has_any(&self, location: KeyLocation) -> bool {
-        self.of(location).next().is_some()
+        self.known.contains_key(&(kind, *participant))
     }
 
     pub(crate) fn is_locked(&self, location: KeyLocation) -> bool {
-        self.of(location).any(|(id, _)| id.1 == RecordKind::Lock)
+        let (table, hash) = location;
+        self.has_in(RecordKind::Lock, span(table, hash, hash))
     }
 
     /// Whether a key has a write lock.
@@ -201,30 +201,35 @@ impl Records {
 
     /// The number of a key's write lock.
     pub(super) fn changing_lock(&self, location: KeyLocation) -> Option<u64> {
-        let mut all = self.filter.may_have(location.1).then(|| self.of(location))?;
-        all.find_map(|(_, known)| known.changes.then_some(known.number))
+        let (table, hash) = location;
+        let mut all =
+            self.filter.may_have(hash).then(|| self.write_locks.range(span(table, hash, hash)))?;
+        all.next().map(|(_, number)| *number)
+    }
+
+    fn write_locks_of(&self, table: TableId) -> impl Iterator<Item = (&Participant, &u64)> {
+        self.write_locks.range(span(table, KeyHash(0), KeyHash(u64::MAX)))
     }
 
     /// The lowest number of a write lock in a table.
     pub(crate) fn oldest_changing_lock(&self, table: TableId) -> Option<u64> {
-        let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
-        let numbers = all.filter_map(|(_, known)| known.changes.then_some(known.number));
-        numbers.min()
+        self.write_locks_of(table).map(|(_, number)| *number).min()
     }
 
-    /// Whether a key can get a lock for this change.
-    pub(super) fn admits(&self, location: KeyLocation, change: Change) -> bool {
-        let is_shared = |(count, ((_, kind), known)): (usize, (&RecordId, &KnownRecord))| {
-            count < MAX_RECORDS_PER_KEY
-                && (*kind == RecordKind::Commit || (change == Change::Read && !known.changes))
-        };
-        !self.closing.contains(&location.0) && (1..).zip(self.of(location)).all(is_shared)
+    /// Whether a lock keeps a transaction from using a key in this mode.
+    pub(super) fn excludes(&self, location: KeyLocation, mode: UseMode) -> bool {
+        planted::hook!(READERS_EXCLUDE_READERS => let mode = UseMode::Exclusive);
+        if mode == UseMode::Shared { self.is_changing(location) } else { self.is_locked(location) }
+    }
+
+    /// Whether a table takes no new locks.
+    pub(super) fn is_closing(&self, table: TableId) -> bool {
+        self.closing.contains(&table)
     }
 
     /// The write locks in a table.
     pub(crate) fn changing(&self, table: TableId) -> impl Iterator<Item = &Participant> {
-        let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
-        all.filter(|(_, known)| known.changes).map(|(id, _)| &id.0)
+        self.write_locks_of(table).map(|(participant, _)| participant)
     }
 
     /// Grants a grace period to a transaction that has records. Only the first grant counts.
@@ -245,14 +250,14 @@ impl Records {
     /// The records with numbers below `number`, except those in a grace period.
     pub(crate) fn overdue(&self, number: u64) -> impl Iterator<Item = RecordId> {
         let old = self.known.iter().filter(move |(_, record)| record.number < number);
-        old.map(|(id, _)| *id).filter(|(participant, _)| {
+        old.map(|(&(kind, participant), _)| (participant, kind)).filter(|(participant, _)| {
             self.grace_periods.get(&participant.transaction).is_none_or(Duration::is_zero)
         })
     }
 
     /// Returns whether no owned key of these tables has a record. If one has, blocks new locks.
     pub(crate) fn close_tables(&mut self, tables: &[TableId], owned: &Tablets) -> bool {
-        let are_left = self.known.keys().any(|(key, _)| {
+        let are_left = self.known.keys().any(|(_, key)| {
             tables.contains(&key.table) && owned.tablet_of(key.table, key.hash).is_some()
         });
         if are_left {
@@ -267,7 +272,8 @@ impl Records {
     }
 
     pub(crate) fn has_any_in(&self, range: &TabletGrant) -> bool {
-        self.known.range(span(range.table, range.first, range.last)).next().is_some()
+        let kinds = [RecordKind::Lock, RecordKind::Commit];
+        kinds.into_iter().any(|kind| self.has_in(kind, span(range.table, range.first, range.last)))
     }
 
     pub(crate) fn drop_table(&mut self, table: TableId) {
@@ -284,14 +290,14 @@ impl Records {
         let of_transactions: u64 = self.by_transaction.values().sum();
         assert_eq!(of_transactions, self.bytes, "the bytes of the transactions do not add up");
         let filtered = u64::from(self.filter.all.load(Ordering::Relaxed));
-        assert!(filtered >= sum(|known| known.changes.into()), "the filter misses a write lock");
-        for ((key, kind), known) in &self.known {
+        assert!(filtered >= self.write_locks.len() as u64, "the filter misses a write lock");
+        for ((_, key), known) in &self.known {
             assert!(known.number < self.next, "{key:?} has a number from the future");
             assert!(self.bytes_of(key.transaction) >= known.bytes.into(), "{key:?} is not counted");
-            if known.changes {
-                assert_eq!(*kind, RecordKind::Lock, "the commit record of {key:?} blocks readers");
-                assert!(self.filter.may_have(key.hash), "readers do not see the lock of {key:?}");
-            }
+        }
+        for key in self.write_locks.keys() {
+            assert!(self.has(key, RecordKind::Lock), "{key:?} blocks readers, but has no lock");
+            assert!(self.filter.may_have(key.hash), "readers do not see the lock of {key:?}");
         }
         for id in self.grace_periods.keys() {
             assert!(self.bytes_of(*id) > 0, "{id:?} has a grace period, but no record");

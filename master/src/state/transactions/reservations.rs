@@ -1,4 +1,5 @@
-//! Reservations: the oldest transaction that waits for a key goes first, so none starves.
+//! Reservations: the oldest transaction that waits for a key goes first, so none starves. Transactions
+//! that cannot outdate each other go together (`queues.rs`).
 //!
 //! # Invariants
 //! 1. No result depends on a reservation. They are in memory only, and end by the wall clock, or with
@@ -7,7 +8,8 @@
 //! 3. Clients that may only read delay a write by at most [`MAX_READER_AGE`] and
 //!    [`MAX_READER_RESERVATION`], however many tickets they use.
 //! 4. A request reads only the front of its key's queue, so its cost does not grow with the queue.
-//! 5. A read stays parked until it reaches that front, and at most until its next heartbeat.
+//! 5. A read stays parked until it reaches that front, or until it can join a read that has got its turn.
+//!    Its next heartbeat wakes it at the latest.
 //!
 //! # Age
 //! The age of a transaction comes from its client's clock, because all masters must find the same
@@ -15,17 +17,17 @@
 //! queue, each turn would go to a transaction that is about to time out. An overdue key takes no
 //! new locks, so transactions cannot delay its expiry forever.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
 use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_RESERVATION;
-use ramkeep_wire::transaction::{Change, Priority};
+use ramkeep_wire::transaction::{Priority, UseMode};
 use ramkeep_wire::{Micros, WallTime};
 
 use super::parked::{PARKED_HEARTBEAT, ParkedRead, ParkedReads};
+use super::queues::{KeyQueues, POLLING_POSITIONS, Place, QueueFront};
 use super::{KeyLocation, Transactions};
 use crate::state::answer::RefusedOp;
 use crate::state::clock::WallTimer;
@@ -53,8 +55,6 @@ const PLAIN: u64 = 0;
 const PLAIN_HOLD: Duration = Duration::from_millis(200);
 /// Maximum turn of plain mutations after the first has run. It never exceeds that one's wait.
 const PLAIN_TURN: Duration = Duration::from_millis(10);
-/// Number of positions at a queue's front whose clients poll. All other reads are parked.
-const POLLING_POSITIONS: usize = 3;
 /// The queue position reported for a read behind the front that cannot be parked. It makes clients
 /// use their maximum backoff.
 const MANY_AHEAD: usize = 100;
@@ -63,6 +63,7 @@ const MANY_AHEAD: usize = 100;
 #[derive(Debug)]
 pub(super) struct KeyClaim {
     pub(super) priority: Priority,
+    pub(super) mode: UseMode,
     pub(super) hold: Duration,
     /// Whether its client has the right to change the key.
     pub(super) may_write: bool,
@@ -75,8 +76,8 @@ pub(super) struct KeyClaim {
 
 #[derive(Clone, Debug)]
 struct Reservation {
-    /// The start time of the holder, which orders the queue.
-    since: WallTime,
+    place: Place,
+    mode: UseMode,
     timer: WallTimer,
     /// The hard deadline. After it, the reservation blocks nothing, and stays only to prevent
     /// renewal.
@@ -108,9 +109,8 @@ fn began(of: Priority, writes: bool, now: WallTime) -> WallTime {
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     by_ticket: BTreeMap<(KeyLocation, u64), Reservation>,
-    /// The tickets of each key, oldest first. Expired tickets are dropped when they reach the
-    /// front.
-    lines: BTreeSet<(KeyLocation, WallTime, u64)>,
+    /// Expired tickets are dropped when they reach the front.
+    queues: KeyQueues,
     parked: ParkedReads,
     /// The timer for pruning expired reservations.
     pruned: WallTimer,
@@ -136,72 +136,48 @@ impl Reservations {
 
     fn remove(&mut self, location: KeyLocation, ticket: u64) {
         if let Some(removed) = self.by_ticket.remove(&(location, ticket)) {
-            self.lines.remove(&(location, removed.since, ticket));
+            self.queues.remove(location, removed.mode, removed.place);
             self.parked.remove(location, ticket);
         }
     }
 
-    /// Wakes the reads at the front of a key's queue. Returns the times and tickets of that front.
-    fn advance(
-        &mut self,
-        location: KeyLocation,
-        now: WallTime,
-    ) -> [Option<(WallTime, u64)>; POLLING_POSITIONS] {
-        let mut first = [None; POLLING_POSITIONS];
-        let mut filled = 0;
-        let mut from = Included((location, WallTime(0), 0));
-        let to = Included((location, WallTime(u64::MAX), u64::MAX));
-        while filled < POLLING_POSITIONS
-            && let Some(&entry) = self.lines.range((from, to)).next()
-        {
-            let (_, since, ticket) = entry;
-            self.parked.remove(location, ticket);
-            if self.by_ticket[&(location, ticket)].counts(now) {
-                first[filled] = Some((since, ticket));
-                filled += 1;
-            } else {
-                self.lines.remove(&entry);
+    /// Wakes the reads at the front of a key's queue, and returns that front.
+    fn advance(&mut self, location: KeyLocation, now: WallTime) -> QueueFront {
+        let front = self.queues.front(location, |ticket| {
+            let counts = self.by_ticket[&(location, ticket)].counts(now);
+            if !counts {
+                self.parked.remove(location, ticket);
             }
-            from = Excluded(entry);
-        }
-        first
+            counts
+        });
+        front.polling().for_each(|ticket| self.parked.remove(location, ticket));
+        front
     }
 
-    /// Number of reservations ahead of `ticket`, whose holder began at `since`. Returns
-    /// [`MANY_AHEAD`] behind the front.
-    fn ahead(
-        &mut self,
-        location: KeyLocation,
-        ticket: u64,
-        since: WallTime,
-        now: WallTime,
-    ) -> usize {
-        let first = self.advance(location, now).into_iter().flatten();
-        match first.filter(|other| *other < (since, ticket)).count() {
-            POLLING_POSITIONS => MANY_AHEAD,
-            ahead => ahead,
-        }
-    }
-
-    /// Reserves a key. Returns the number of reservations ahead.
+    /// Reserves a key. Unless it is the transaction's turn, returns the number of reservations ahead,
+    /// or [`MANY_AHEAD`] behind the front.
     pub(super) fn reserve(
         &mut self,
         location: KeyLocation,
         claim: KeyClaim,
         now: WallTime,
-    ) -> usize {
-        let ticket = claim.priority.ticket;
+    ) -> Result<(), usize> {
+        let KeyClaim { priority, mode, .. } = claim;
+        let ticket = priority.ticket;
         let known = self.find(location, ticket, now).cloned();
         let is_known = known.is_some();
         let mut own = known.unwrap_or_else(|| Reservation {
-            since: began(claim.priority, claim.may_write, now),
+            place: Place { since: began(priority, claim.may_write, now), ticket },
+            mode,
             timer: WallTimer::default(),
             limit: (!claim.may_write).then(|| now + MAX_READER_RESERVATION),
             connection: None,
         });
+        own.mode = mode;
         own.connection = claim.connection;
-        let ahead = self.ahead(location, ticket, own.since, now);
-        let has_turn = ahead == 0 && !claim.is_blocked;
+        let place = own.place;
+        let front = self.advance(location, now);
+        let has_turn = !claim.is_blocked && !front.has_rival_before(place, mode);
         let longest = if has_turn { MAX_RESERVATION } else { MAX_WAITING_HOLD };
         own.timer = WallTimer::new(now, claim.hold.min(longest));
         if has_turn {
@@ -212,13 +188,18 @@ impl Reservations {
         let is_maintained = is_known || self.by_ticket.len() < limit;
         planted::hook!(RESERVE_NOTHING => let is_maintained = false);
         if is_maintained {
-            let since = own.since;
             if let Some(replaced) = self.by_ticket.insert((location, ticket), own) {
-                self.lines.remove(&(location, replaced.since, ticket));
+                self.queues.remove(location, replaced.mode, replaced.place);
             }
-            self.lines.insert((location, since, ticket));
+            self.queues.insert(location, mode, place);
         }
-        ahead
+        if !has_turn {
+            return Err(front.position(place).unwrap_or(MANY_AHEAD));
+        }
+        for companion in self.queues.take_due(location, mode, &front) {
+            self.parked.remove(location, companion);
+        }
+        Ok(())
     }
 
     /// Parks the read that has just been refused with `ahead` before it, if it is behind the front.
@@ -240,6 +221,7 @@ impl Reservations {
             && let Some(read) = read()
         {
             own.timer = WallTimer::new(now, PARKED_HEARTBEAT + MAX_WAITING_HOLD);
+            self.queues.mark_parked(location, own.mode, own.place);
             self.parked.insert(location, ticket, read);
             return true;
         }
@@ -261,22 +243,23 @@ impl Reservations {
         &mut self,
         location: KeyLocation,
         priority: Priority,
-        change: Change,
+        mode: UseMode,
         now: WallTime,
     ) -> bool {
-        let by_age = began(priority, change != Change::Read, now);
+        let by_age = began(priority, mode != UseMode::Shared, now);
         let ticket = match priority.ticket {
             // A transaction without a reservation must not share the plain mutations' ticket.
             PLAIN => Priority::ticket(by_age, u64::MAX),
             ticket => ticket,
         };
         let own = self.find(location, ticket, now).filter(|own| own.counts(now));
-        let since = own.map(|own| own.since);
-        let is_first = self.ahead(location, ticket, since.unwrap_or(by_age), now) == 0;
-        if is_first || since.is_none() {
+        let since = own.map(|own| own.place.since);
+        let place = Place { since: since.unwrap_or(by_age), ticket };
+        let has_turn = !self.advance(location, now).has_rival_before(place, mode);
+        if priority.ticket != PLAIN && (has_turn || since.is_none()) {
             self.end(location, ticket, now);
         }
-        is_first
+        has_turn
     }
 
     pub(super) fn end(&mut self, location: KeyLocation, ticket: u64, now: WallTime) {
@@ -289,9 +272,10 @@ impl Reservations {
     /// Panics unless each queued ticket and each parked read has its reservation.
     pub(super) fn check_invariants(&self) {
         assert!(self.by_ticket.len() <= MAX_RESERVATIONS, "there are too many reservations");
-        for &(location, since, ticket) in &self.lines {
-            let reserved = self.by_ticket.get(&(location, ticket)).map(|own| own.since);
-            assert_eq!(reserved, Some(since), "ticket {ticket} is misplaced in its queue");
+        for &(location, mode, place) in self.queues.iter() {
+            let reserved =
+                self.by_ticket.get(&(location, place.ticket)).map(|own| (own.mode, own.place));
+            assert_eq!(reserved, Some((mode, place)), "a ticket is misplaced in its queue");
         }
         for id in self.parked.tickets() {
             assert!(self.by_ticket.contains_key(&id), "the parked read {id:?} has no reservation");
@@ -310,20 +294,23 @@ impl Transactions {
         let reservations = &mut self.reservations;
         let is_locked = self.records.is_locked(location);
         planted::hook!(WRITE_IGNORES_LOCK => let is_locked = false);
-        let since = reservations.find(location, PLAIN, now).map_or(now, |own| own.since);
-        if is_locked || reservations.ahead(location, PLAIN, since, now) > 0 {
+        let since = reservations.find(location, PLAIN, now).map_or(now, |own| own.place.since);
+        let place = Place { since, ticket: PLAIN };
+        if is_locked || reservations.advance(location, now).has_rival_before(place, UseMode::Blind)
+        {
             let claim = KeyClaim {
                 priority: Priority::default(),
+                mode: UseMode::Blind,
                 hold: PLAIN_HOLD,
                 may_write: true,
                 is_blocked: true,
                 connection: None,
             };
-            reservations.reserve(location, claim, now);
+            let _ = reservations.reserve(location, claim, now);
             return Err(RefusedOp(Status::RetryLater));
         }
         if let Some(own) = reservations.by_ticket.get_mut(&(location, PLAIN)) {
-            let waited = own.since.until(now).unwrap_or_default();
+            let waited = own.place.since.until(now).unwrap_or_default();
             own.timer.end_by(now + waited.min(PLAIN_TURN));
         }
         Ok(())

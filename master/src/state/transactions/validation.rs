@@ -108,7 +108,6 @@ impl Transactions {
     ) -> Result<(), MutationAnswer> {
         let location = owned.location();
         let ticket = watch.priority.ticket;
-        let mut ahead = 0;
         let waits = match watch.purpose {
             // No result depends on these.
             WatchPurpose::Measure | WatchPurpose::Peek | WatchPurpose::Clock => false,
@@ -128,19 +127,18 @@ impl Transactions {
                 self.blocks_read(location, ReaderKind::Watch, wall)
             }
             WatchPurpose::Read => {
-                let is_blocked =
-                    self.records.is_locked(location) || self.readers.pause(location, wall);
                 let claim = KeyClaim {
                     priority: watch.priority,
+                    mode: watch.mode,
                     hold: watch.hold,
                     may_write: watcher.may_write,
                     connection: Some(Arc::downgrade(watcher.connection)),
-                    is_blocked,
+                    is_blocked: self.is_blocked(location, watch.mode, wall),
                 };
-                ahead = self.reservations.reserve(location, claim, wall.now());
-                ahead > 0 || is_blocked
+                let turn = self.reservations.reserve(location, claim, wall.now());
+                return turn.map_err(MutationAnswer::queued_behind);
             }
         };
-        if waits { Err(MutationAnswer::queued_behind(ahead)) } else { Ok(()) }
+        if waits { Err(MutationAnswer::queued_behind(0)) } else { Ok(()) }
     }
 }

@@ -29,7 +29,7 @@
 //!    master began to receive the tablet.
 
 use ramkeep_wire::entry::{self, Entry, NewEntry, OPTIONAL_LEN, Object, object_in_memory};
-use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId};
+use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, Spot, TableId};
 
 use crate::index::Reference;
 use crate::log::{CleanableSegment, OpenSegment};
@@ -47,6 +47,7 @@ struct LiveEntry {
     at: usize,
     len: usize,
     hash: KeyHash,
+    spot: Spot,
     what: LiveKind,
 }
 
@@ -92,8 +93,9 @@ impl RelocationBatch {
             let read = entry::read_unchecked(&contents[at..]);
             let (entry, len) = read.expect("all of it was verified before its first entry moves");
             if let Some((hash, what)) = classify(store.hasher(), &entry) {
-                store.index().prefetch(hash);
-                let candidate = LiveEntry { at, len, hash, what };
+                let spot = entry.spot(hash);
+                store.index().prefetch(spot);
+                let candidate = LiveEntry { at, len, hash, spot, what };
                 self.candidates.push(candidate);
             }
             at += len;
@@ -101,8 +103,7 @@ impl RelocationBatch {
         // The address of an overflow bucket is stored in the first bucket. So this second round of prefetches
         // comes after the loop, when the first buckets have reached the cache.
         let index = store.index();
-        let hashes = self.candidates.iter().map(|candidate| candidate.hash);
-        hashes.for_each(|hash| index.prefetch_overflow(hash));
+        self.candidates.iter().for_each(|candidate| index.prefetch_overflow(candidate.spot));
         self.done = 0;
         self.next = at;
     }
@@ -185,7 +186,7 @@ impl LiveEntry {
             LiveKind::Object(replaces) => {
                 // An entry has no flag that marks it as dead. An object is live exactly if the index points
                 // at this entry.
-                let is_shown = writer.index().has(self.hash, Reference::new(source.slot, self.at));
+                let is_shown = writer.index().has(self.spot, Reference::new(source.slot, self.at));
                 planted::hook!(RELOCATE_THE_DEAD => let is_shown = true);
                 planted::hook!(SHOW_COPIES_UNASKED => let is_shown = true);
                 if let Some(victim) = replaces {
@@ -246,7 +247,7 @@ impl LiveEntry {
         // The copy must count as durable before the index leads readers to it.
         writer.log().relocated(survivor);
         let lasting = self.len - usize::from(replaces.is_some()) * OPTIONAL_LEN;
-        writer.object_relocated(self.hash, Reference::new(source.slot, self.at), copy, lasting);
+        writer.object_relocated(self.spot, Reference::new(source.slot, self.at), copy, lasting);
         // Deadlines are tracked by their place in the log, which has changed.
         if let Some(due) = due_time_of_entry(entry) {
             writer.deadlines.record_copy(survivor.id, copy, due);

@@ -6,7 +6,7 @@ use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::entry::{DigestItem, NewEntry, Object, Tombstone};
 use ramkeep_wire::segment::UnverifiedSegment;
 use ramkeep_wire::standby::{Absorbing, DataSize};
-use ramkeep_wire::{KeyHash, LogPosition, SegmentId, SegmentKind, ServerId};
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, SegmentKind, ServerId, Spot};
 
 use super::{Store, Writer};
 use crate::index::Reference;
@@ -66,7 +66,7 @@ impl Writer {
         let group = [completion, adopted, Some(NewEntry::Tombstone(tombstone))];
         let appended = self.append(&Vec::from_iter(group.into_iter().flatten()), 0, 0)?;
         let len = adopted.map_or(0, |entry| entry.encoded_len());
-        self.account_adopted_tombstone(owned.hash(), Some(victim), appended.last, len);
+        self.account_adopted_tombstone(owned.spot(), Some(victim), appended.last, len);
         Ok(appended)
     }
 
@@ -81,19 +81,19 @@ impl Writer {
         let entry = NewEntry::Tombstone(Tombstone { segment: SegmentId::ADOPTED, ..*dead });
         let appended = self.append(&[entry], 0, 0)?;
         self.charge(work::of_lookup(dead.key));
-        self.account_adopted_tombstone(owned.hash(), victim, appended.last, entry.encoded_len());
+        self.account_adopted_tombstone(owned.spot(), victim, appended.last, entry.encoded_len());
         Ok(())
     }
 
     /// Accounts for a tombstone of `len` bytes in the segment of `at`, and forgets its victim.
     fn account_adopted_tombstone(
         &mut self,
-        hash: KeyHash,
+        spot: Spot,
         victim: Option<AdoptedVictim>,
         at: Reference,
         len: usize,
     ) {
-        self.adoptions.record_tombstone(hash, victim, len);
+        self.adoptions.record_tombstone(spot, victim, len);
         // The cleaner cannot drop this tombstone before the adoption ends, so it takes memory like
         // live data.
         self.account.reserved += len as u64;

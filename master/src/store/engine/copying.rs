@@ -46,7 +46,7 @@ pub(crate) fn uncopied_at(
         writer.charge(objects.iter().map(|adopted| adopted.entry().len() as u64).sum());
         objects.retain(|adopted| {
             let object = adopted.object();
-            writer.current(guard, Owned::adopted(&object, adopted.hash)).is_none()
+            writer.current(guard, Owned::of_object(&object, adopted.hash)).is_none()
         });
     }
     Ok(found)
@@ -77,7 +77,7 @@ pub(crate) fn copy_adopted(
 ) -> Result<(), RefusedOp> {
     let entry = adopted.entry();
     let object = adopted.object();
-    let owned = Owned::adopted(&object, adopted.hash);
+    let owned = Owned::of_object(&object, adopted.hash);
     let takes = charged_len(object.key.len(), entry.len());
     let copy = without_replaces(entry, object);
     let append = |writer: &mut Writer| {
@@ -129,7 +129,7 @@ pub(crate) fn settle_adoption(writer: &mut Writer, guard: &Guard) -> Result<bool
                 AdoptedObject::of(record.copy, &writer.hasher()).ok_or(ReplayError::Damaged)?;
             let object = record.object();
             let is_wanted = adoption.covers(object.table, record.hash)
-                && writer.current(guard, Owned::adopted(&object, record.hash)).is_none();
+                && writer.current(guard, Owned::of_object(&object, record.hash)).is_none();
             match is_wanted.then(|| copy_adopted(writer, guard, &record, false)) {
                 Some(Err(RETRY_LATER)) => return Ok(false),
                 Some(Err(_)) => return Err(ReplayError::OutOfMemory),

@@ -10,7 +10,7 @@ use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::report::IndexReport;
-use ramkeep_wire::{ClientId, KeyHash, Micros, RpcId, SegmentId};
+use ramkeep_wire::{ClientId, Micros, RpcId, SegmentId, Spot};
 
 use super::{Store, Writer};
 use crate::index::Reference;
@@ -258,14 +258,14 @@ impl Writer {
     #[inline]
     pub(crate) fn object_relocated(
         &mut self,
-        hash: KeyHash,
+        spot: Spot,
         original: Reference,
         copy: Reference,
         len: usize,
     ) {
         let mut old = original;
-        planted::hook!(SHOW_COPIES_UNASKED => old = self.index.index().lookup(hash, |_| true).unwrap_or(original));
-        if self.index.replace(hash, old, copy) {
+        planted::hook!(SHOW_COPIES_UNASKED => old = self.index.index().lookup(spot, |_| true).unwrap_or(original));
+        if self.index.replace(spot, old, copy) {
             let usage = &mut self.log.usage;
             usage.remove_object(original.slot(), len);
             usage.add_object(copy.slot(), len);

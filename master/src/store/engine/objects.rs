@@ -26,14 +26,14 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{DepartureCause, Status};
 use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::MAX_WORK;
-use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version, WallTime};
+use ramkeep_wire::{LogPosition, SegmentId, TableId, Version, WallTime};
 
 use super::copying::copy_if_adopted;
 use super::{Writer, observers};
 use crate::index::{IndexWriter, Reference};
 use crate::log::{AppendError, Appended, Durable, MAX_GROUP_ENTRIES, Visibility};
 use crate::state::{
-    ChangeSource, CountedHashes, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned,
+    ChangeSource, CountedSpots, Entries, Fresh, LocatedObject, ObjectMarks, OldObject, Owned,
     RefusedOp, WallClock, WrittenObject, cause_of_expiry, charged_len, due_time_of_entry,
 };
 
@@ -192,14 +192,14 @@ impl Writer {
             None => {
                 // An insert may split buckets, and some splits read the keys of other entries.
                 let entries = Entries::new(&self.hasher, self.log.memory(), guard);
-                let hashes = CountedHashes::new(entries);
-                let inserted = self.index.insert(owned.hash(), reference, &hashes);
+                let spots = CountedSpots::new(entries);
+                let inserted = self.index.insert(owned.spot(), reference, &spots);
                 inserted.expect("the index has the buckets that the budget can pay for");
-                self.charged += hashes.work();
+                self.charged += spots.work();
                 self.report_corruption();
             }
             Some(old) => {
-                let replaced = self.index.replace(owned.hash(), old.reference, reference);
+                let replaced = self.index.replace(owned.spot(), old.reference, reference);
                 assert!(replaced, "the index lost the object that was found in it");
                 let takes = if replaces { OPTIONAL_LEN } else { tombstone_len(key_len) };
                 self.account_removal(owned, &old, reference, takes);
@@ -336,7 +336,7 @@ impl Writer {
         tombstone_at: Reference,
         source: ChangeSource,
     ) {
-        let removed = self.index.remove(owned.hash(), old.reference);
+        let removed = self.index.remove(owned.spot(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let key_len = owned.key().len();
         self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
@@ -370,19 +370,28 @@ impl Writer {
     }
 
     /// Takes an object out of index and account without a tombstone. The log keeps its entry.
-    pub(crate) fn discard_object(&mut self, hash: KeyHash, key_len: usize, old: &CurrentObject) {
-        let removed = self.index.remove(hash, old.reference);
+    pub(crate) fn discard_object(&mut self, owned: Owned<'_>, old: &CurrentObject) {
+        let key_len = owned.key().len();
+        let removed = self.index.remove(owned.spot(), old.reference);
         assert!(removed, "the index lost the object that was found in it");
         let usage = &mut self.log.usage;
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
         let removed = Some(old.for_observers(key_len));
-        observers::notify(self, old.table, hash, None, ChangeSource::Transfer, removed, None);
+        observers::notify(
+            self,
+            old.table,
+            owned.hash(),
+            None,
+            ChangeSource::Transfer,
+            removed,
+            None,
+        );
     }
 
     /// Removes an object without a tombstone. This is a deliberate bug, which only planted faults call.
     pub(crate) fn remove_unlogged(&mut self, owned: Owned<'_>, old: &CurrentObject) -> Visibility {
-        self.discard_object(owned.hash(), owned.key().len(), old);
+        self.discard_object(owned, old);
         self.ack_visibility(self.log.appended_position())
     }
 
@@ -474,12 +483,12 @@ impl Writer {
         &mut self,
         guard: &Guard,
         steps: usize,
-        step: impl Fn(&mut IndexWriter, &CountedHashes<'_>) -> bool,
+        step: impl Fn(&mut IndexWriter, &CountedSpots<'_>) -> bool,
     ) -> bool {
-        let hashes = CountedHashes::new(Entries::new(&self.hasher, self.log.memory(), guard));
-        let mut steps = (0..steps).take_while(|_| hashes.work() < MAX_WORK);
-        let has_more = steps.all(|_| step(&mut self.index, &hashes));
-        self.charged += hashes.work();
+        let spots = CountedSpots::new(Entries::new(&self.hasher, self.log.memory(), guard));
+        let mut steps = (0..steps).take_while(|_| spots.work() < MAX_WORK);
+        let has_more = steps.all(|_| step(&mut self.index, &spots));
+        self.charged += spots.work();
         self.report_corruption();
         has_more
     }

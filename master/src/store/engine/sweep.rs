@@ -13,13 +13,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_memory::Guard;
+use ramkeep_wire::entry::Object;
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::transaction::{Lock, Participant, RecordKind};
 use ramkeep_wire::{KeyHash, Spot, TableId};
 
 use super::Writer;
 use super::objects::CurrentObject;
 use crate::index::Reference;
-use crate::state::{Entries, LocatedObject, WorkBudget, overlap, single_hash, work};
+use crate::state::{Entries, LocatedObject, Owned, WorkBudget, overlap, single_hash, work};
 
 struct SweptBucket {
     /// Its last spot. `None`: the budget was spent first, and the bucket has to be swept again.
@@ -152,12 +154,6 @@ impl Sweep {
         let hasher = writer.hasher();
         let entries = Entries::new(&hasher, &memory, guard);
         bucket.iter().for_each(|reference| entries.prefetch(*reference));
-        // A reader that finds no lock must not find the object that the lock was to change.
-        if !writer.transactions.records.is_empty() {
-            bucket.sort_by_key(|at| {
-                entries.object(*at).is_some_and(|object| object.table.is_shadow())
-            });
-        }
         let mut waits = false;
         let mut any = false;
         let mut end = Some(*spots.end());
@@ -170,28 +166,51 @@ impl Sweep {
             }
             let found = entries.object(reference);
             writer.charge(found.map_or(0, |object| work::of_lookup(object.key)));
-            let found = found.map(|object| (object, hasher.hash(object.table, object.key)));
+            let found =
+                found.map(|object| (object, Owned::of_object(&object, entries.hash(&object))));
             // A corrupt key no longer hashes to its bucket.
-            let is_there =
-                |hash| writer.index().index().lookup(hash, |indexed| indexed == reference);
-            let Some((object, hash)) = found.filter(|(_, hash)| is_there(*hash).is_some()) else {
+            let is_there = |owned: Owned<'_>| writer.index().has(owned.spot(), reference);
+            let Some((object, owned)) = found.filter(|(_, owned)| is_there(*owned)) else {
                 waits |= writer.mark_corrupt(reference);
                 continue;
             };
-            if self.is_pending(&single_hash(object.table.base(), hash)) {
-                // Only a part of a lock's key is hashed, but the lock table needs all of it.
-                if object.table.is_shadow() && writer.verify(guard, reference).is_err() {
-                    waits = true;
-                    continue;
-                }
-                let found = LocatedObject { object, reference };
-                writer.change_unserved(object.table, |writer| {
-                    writer.discard_object(hash, object.key.len(), &CurrentObject::of(&found));
-                });
-                any = true;
+            if !self.is_pending(&single_hash(object.table.base(), owned.hash())) {
+                continue;
             }
+            // The index keeps only some bits of a record's spot, but the lock table needs its exact key.
+            if object.table.is_shadow() && writer.verify(guard, reference).is_err() {
+                waits = true;
+                continue;
+            }
+            any = true;
+            // A reader that finds no lock must not find the object that the lock was to change.
+            if let Some(locked) = locked_key(&object, owned.hash())
+                && let Some(current) = writer.current(guard, locked)
+            {
+                discard(writer, locked, &current);
+                // That object may have been in this bucket.
+                end = None;
+                break;
+            }
+            discard(writer, owned, &CurrentObject::of(&LocatedObject { object, reference }));
         }
         self.bucket = bucket;
         SweptBucket { end, waits, any }
     }
+}
+
+/// The key that an object locks, if it is a lock.
+fn locked_key<'a>(record: &Object<'a>, hash: KeyHash) -> Option<Owned<'a>> {
+    planted::hook!(SWEEP_LOCK_FIRST => return None);
+    if !record.table.is_shadow()
+        || Participant::of_key(record.table, record.key)?.1 != RecordKind::Lock
+    {
+        return None;
+    }
+    let key = Lock::read(record.value)?.key;
+    Some(Owned::of_object(&Object { table: record.table.base(), key, ..*record }, hash))
+}
+
+fn discard(writer: &mut Writer, owned: Owned<'_>, object: &CurrentObject) {
+    writer.change_unserved(owned.table(), |writer| writer.discard_object(owned, object));
 }

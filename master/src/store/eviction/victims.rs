@@ -132,7 +132,7 @@ impl EvictionStep<'_> {
     ) -> Result<Option<u64>, RefusedOp> {
         let SampledKey { hash, reference, used } = victim;
         let is_untouched = writer.evictor.uses.of(hash) == used
-            && self.store.index().lookup(hash, |indexed| indexed == reference).is_some();
+            && self.store.index().lookup(hash.spot(), |indexed| indexed == reference).is_some();
         let object = is_untouched.then(|| self.store.entries(self.guard).object(reference));
         let Some(object) = object.flatten() else { return Ok(None) };
         let Some(owned) = self.may_evict(writer, &object) else { return Ok(None) };

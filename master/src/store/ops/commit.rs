@@ -20,7 +20,8 @@ use ramkeep_wire::{TableId, Version};
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::log::FrameBudget;
 use crate::state::{
-    Fresh, MutationAnswer, Owned, RefusedOp, SortedIndexes, Tablets, WallClock, charged_len, work,
+    Fresh, MutationAnswer, Owned, RefusedOp, SortedIndexes, Tablets, WallClock, charged_len,
+    mode_of, work,
 };
 use crate::store::engine::{CurrentObject, Store, Writer};
 
@@ -57,8 +58,8 @@ impl FoundKey<'_> {
 
 /// Whether the adds of a commit without locks wait for their keys, as plain mutations do.
 ///
-/// After a conflict, a transaction would reserve the key, and so give the next add a conflict. A hot
-/// counter would never get out of that cycle. A transaction that has a ticket has reserved the key already.
+/// An add cannot be outdated, so running its transaction again would gain nothing. A transaction that has
+/// a ticket has waited for the key already, and must not wait again while it holds other reservations.
 pub(super) fn adds_wait(priority: Priority) -> bool {
     priority.ticket == 0
 }
@@ -157,7 +158,7 @@ impl<'a> OnePhase<'a> {
             let has_turn = waits(key)
                 || writer.transactions.takes_turn(
                     owned.location(),
-                    part.change,
+                    mode_of(part.change, part.item.rules, false),
                     self.commit.priority,
                     self.wall,
                 );
@@ -225,7 +226,7 @@ fn admit(writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<usize, RefusedOp>
     let mut needs = CommitNeeds { log_bytes: completion_len(false), ..CommitNeeds::default() };
     for key in keys.iter().filter(|key| key.part.change != Change::Read) {
         let may_fail = match key.current {
-            None => writer.index().is_crowded(key.owned.hash()),
+            None => writer.index().is_crowded(key.owned.spot()),
             // The tombstone of an adopted object can wait for a repair.
             Some(_) if key.part.change == Change::Remove => writer.adoptions.is_active(),
             Some(old) => old.version.next() == old.version,

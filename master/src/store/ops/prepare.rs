@@ -16,7 +16,7 @@ use super::commit::adds_wait;
 use super::decide::new_record;
 use super::overdraft::admit_lock;
 use super::{Mutation, MutationResult, ObjectContent};
-use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock};
+use crate::state::{MutationAnswer, Owned, RefusedOp, WallClock, mode_of};
 
 /// The operation whose rights an item needs.
 #[inline]
@@ -88,7 +88,8 @@ impl Mutation<'_> {
             planted::hook!(ADD_IGNORES_LOCK => return Ok(true));
             return transactions.admit_plain(location, wall.now()).map(|()| true);
         }
-        Ok(transactions.takes_turn(location, prepare.intent.change, prepare.priority, wall))
+        let mode = mode_of(prepare.intent.change, self.rules, !prepare.commits);
+        Ok(transactions.takes_turn(location, mode, prepare.priority, wall))
     }
 
     /// The mistake of a planted fault.

@@ -73,13 +73,8 @@ impl Mutation<'_> {
         if more > 0 {
             writer.admit_to_quota(table, more, shrinks.table)?;
         }
-        if current.is_none() && writer.index().is_crowded(owned.hash()) {
-            // The key's transaction records share its hash, and will soon be removed.
-            return Err(RefusedOp(if writer.transactions.records.has_any(owned.location()) {
-                Status::RetryLater
-            } else {
-                Status::Crowded
-            }));
+        if current.is_none() && writer.index().is_crowded(owned.spot()) {
+            return Err(RefusedOp(Status::Crowded));
         }
         if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
             let old = current.map(|old| old.reference);

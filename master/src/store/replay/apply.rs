@@ -120,7 +120,7 @@ impl Replay {
                 continue;
             }
             if batch.entries.len() < PREFETCH_DISTANCE {
-                store.index().prefetch(hash);
+                store.index().prefetch(entry.spot(hash));
             }
             let len = entry::entry_len(&contents[at..]).unwrap_or(0);
             bytes += len;
@@ -199,10 +199,10 @@ impl Replay {
         let batch = &mut self.batch;
         for (at, wanted) in batch.entries.iter().enumerate().skip(batch.next_object) {
             if let Some(later) = batch.entries.get(at + PREFETCH_DISTANCE) {
-                index.prefetch(later.hash);
+                index.prefetch(later.hash.spot());
             }
             if let Some(later) = batch.entries.get(at + PREFETCH_DISTANCE / 2) {
-                entries.prefetch_likely(index, later.hash);
+                entries.prefetch_likely(index, later.hash.spot());
             }
             if !wanted.is_object {
                 continue;

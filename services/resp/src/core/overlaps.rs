@@ -25,7 +25,8 @@ use super::AtomicJob;
 use super::jobs::SubmittedJob;
 use crate::limits::DATABASES;
 
-/// How long pipelines register their keys after one has conflicted, or has joined another.
+/// How long pipelines register their keys after one has conflicted. Joining a queue does not renew that
+/// time: pipelines that wait in a queue overlap more often, so the queues would keep themselves going.
 const REGISTRATION_PERIOD: Duration = Duration::from_secs(1);
 
 /// The keys of the pipelines that wait or run.
@@ -82,9 +83,8 @@ impl Overlaps {
         let hashes = Vec::from_iter(jobs.iter().map(hash));
         let mut keys = self.keys.borrow_mut();
         let oldest = hashes.iter().filter_map(|hash| Some(keys.get(hash)?.0)).min();
-        match oldest {
-            Some(_) => self.mark_contended(now, db),
-            None => self.last_queue.update(|last| last + 1),
+        if oldest.is_none() {
+            self.last_queue.update(|last| last + 1);
         }
         let queue = oldest.unwrap_or(self.last_queue.get());
         for hash in &hashes {

@@ -58,10 +58,12 @@ impl SimTransaction {
         if let Err(error) = &ended {
             self.host.log(format_args!("a try ends with {error:?}"));
         }
-        let draw = || (self.host.wall(), self.host.random().unwrap_or(0));
-        let Some(fetches) = self.attempt.settle(self.host.now(), commits, ended, draw)? else {
+        let now = self.host.now();
+        if self.attempt.settle(now, commits, ended)? {
             return Ok(true);
-        };
+        }
+        let drawn = (self.host.wall(), self.host.random().unwrap_or(0));
+        let fetches = self.attempt.repeat(&self.host.state().session, now, || drawn);
         let results = self.fetch(&fetches).await;
         self.attempt.handle_reservations(self.host.now(), &fetches, results)?;
         Ok(false)

@@ -31,6 +31,7 @@ pub(super) struct Transacting {
     stage: AttemptStage,
     in_flight: Vec<EncodedOperation>,
     read: Vec<(u64, Account)>,
+    pub(super) conflicts: u64,
 }
 
 fn begin_attempt(context: &mut Context<'_>) -> AttemptNumber {
@@ -53,6 +54,7 @@ impl Transacting {
             stage: AttemptStage::Reading,
             in_flight: Vec::new(),
             read: Vec::new(),
+            conflicts: 0,
         }
     }
 
@@ -101,10 +103,12 @@ impl Transacting {
         if ended.is_ok() && self.business == Business::Audit {
             audit(attempts, attempts.all[self.number].invoked, &self.read);
         }
-        let draw = || (desk.context.wall(), desk.context.rng.bits());
-        let Some(reserving) = self.attempt.settle(now, true, ended, draw)? else {
+        if self.attempt.settle(now, true, ended)? {
             return Ok(JobStep::Done);
-        };
+        }
+        let draw = || (desk.context.wall(), desk.context.rng.bits());
+        let reserving = self.attempt.repeat(desk.session, now, draw);
+        self.conflicts += 1;
         self.number = begin_attempt(desk.context);
         Ok(self.begin(desk, AttemptStage::Reserving, reserving))
     }
