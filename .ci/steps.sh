@@ -78,6 +78,7 @@ step_simulators() {
     target/simulators/sim --seeds 1..37 --jobs "$(nproc)"
     target/simulators/sim --transactions --seeds 111..121 --jobs "$(nproc)"
     target/simulators/sim --snapshots --transactions --seeds 141..147 --jobs "$(nproc)"
+    target/simulators/sim --crowd --moves --drawn --seeds 0..4 --jobs "$(nproc)"
     target/simulators/sim --moves --seeds 161..174 --jobs "$(nproc)"
     target/simulators/sim --mixed --transactions --seeds 1001..1005 --jobs "$(nproc)"
     target/simulators/sim --power --seeds 0..20 --jobs "$(nproc)"

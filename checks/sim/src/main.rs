@@ -59,6 +59,9 @@ struct Arguments {
     /// In each seed clients run transactions, ranges and lookups in indexes.
     #[arg(long)]
     transactions: bool,
+    /// As --transactions, and hundreds of transactions read one popular key.
+    #[arg(long, conflicts_with_all = ["network", "sick", "chain", "stops", "rescue", "full"])]
+    crowd: bool,
     /// In each seed several fronts run the commands of Redis clients, and are killed.
     #[arg(long)]
     fronts: bool,
@@ -245,6 +248,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         snapshots: arguments.snapshots,
         restores: arguments.restores,
         transactions: arguments.transactions,
+        crowd: arguments.crowd,
         moves: arguments.moves || arguments.uneven,
         fronts: arguments.fronts,
         waits: arguments.waits,
@@ -297,6 +301,7 @@ struct Totals {
     layouts: [usize; 2],
     /// The attempts of transactions with changes: committed, aborted, and with an unknown outcome.
     attempts: [u64; 3],
+    last_waves: Vec<Duration>,
     restores: RestoreCounts,
     redis: RedisCounts,
     power: PowerCounts,
@@ -334,6 +339,7 @@ impl Totals {
         self.attempts = [0, 1, 2].map(|at| self.attempts[at] + report.attempts[at]);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
+        self.last_waves.extend(report.last_wave);
         self.restores.add(report.restores);
         self.redis.add(&report.redis);
         self.power.add(&report.power);
@@ -450,6 +456,12 @@ impl Totals {
     fn print_switches(&self) {
         if self.restores != RestoreCounts::default() {
             println!("restores: {}", self.restores);
+        }
+        if let Some(slowest) = self.last_waves.iter().max() {
+            println!(
+                "crowds: {} last waves have drained, the slowest in {slowest:?}",
+                self.last_waves.len()
+            );
         }
         if self.redis.sent > 0 {
             println!("fronts: {}", self.redis);

@@ -57,6 +57,7 @@ fn options(seed: u64, switches: &[String]) -> Options {
     let mut options = Options::of(seed);
     for switch in switches {
         match switch.as_str() {
+            "crowd" => options.crowd = true,
             "drawn" => options = options.with_drawn_switches(),
             "fronts" => options.fronts = true,
             "moves" => options.moves = true,

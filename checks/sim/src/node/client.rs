@@ -9,7 +9,7 @@ use super::sessions::SessionLinks;
 use crate::context::Context;
 use crate::network::NetEvent;
 use crate::workload::client::ClientDriver;
-use crate::workload::teller::Teller;
+use crate::workload::teller::{Crowd, Teller};
 
 /// A client process.
 #[derive(Debug)]
@@ -20,6 +20,7 @@ pub struct ClientNode {
     pub driver: ClientDriver,
     /// Its transactions, on its first session.
     pub teller: Option<Teller>,
+    pub crowd: Option<Crowd>,
 }
 
 impl ClientNode {
@@ -39,6 +40,7 @@ impl ClientNode {
             links: SessionLinks::new(identity),
             driver,
             teller: None,
+            crowd: None,
         }
     }
 
@@ -50,7 +52,8 @@ impl ClientNode {
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let sessions = self.sessions.iter().filter_map(ClientSession::next_timeout);
         let teller = self.teller.as_ref().and_then(Teller::next_timeout);
-        let others = [self.driver.next_timeout(), teller, self.links.next_timeout()];
+        let crowd = self.crowd.as_ref().and_then(Crowd::next_timeout);
+        let others = [self.driver.next_timeout(), teller, crowd, self.links.next_timeout()];
         sessions.chain(others.into_iter().flatten()).min()
     }
 
@@ -72,6 +75,7 @@ impl ClientNode {
         while self.teller.as_mut().is_some_and(|teller| teller.act(context, &mut self.sessions[0]))
         {
         }
+        self.crowd.iter_mut().for_each(|crowd| crowd.act(context, &mut self.sessions[0]));
         self.links.perform_io(context, &mut self.sessions);
     }
 }

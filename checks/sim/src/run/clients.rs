@@ -122,7 +122,7 @@ impl RunClients {
     fn add_teller(&mut self, world: &mut World, machine: usize, jobs: u64) {
         if let Some(rng) = &self.tellers {
             let new = Teller::new(rng.fork(self.next.into()), jobs, self.keep_journal);
-            world.with_teller(machine, |teller| *teller = Some(new));
+            world.change_client(machine, |client| client.teller = Some(new));
         }
     }
 

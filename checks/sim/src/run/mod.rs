@@ -2,6 +2,7 @@
 
 mod ballast;
 mod clients;
+mod crowd;
 mod durability;
 mod fronts;
 mod group;
@@ -22,6 +23,7 @@ mod transactions;
 
 use self::ballast::Ballast;
 use self::clients::RunClients;
+use self::crowd::LastWave;
 use self::fronts::RunFronts;
 pub use self::layout::LayoutEnd;
 use self::layout::LayoutWatch;
@@ -83,6 +85,8 @@ pub struct Options {
     pub moves: bool,
     /// Clients run transactions, whatever the seed says.
     pub transactions: bool,
+    /// As `transactions`, and hundreds of transactions read one key.
+    pub crowd: bool,
     /// Fronts run the commands of Redis clients.
     pub fronts: bool,
     /// There are fronts, whose clients also watch, lock, block and subscribe.
@@ -127,6 +131,7 @@ impl Options {
             restores: false,
             moves: false,
             transactions: false,
+            crowd: false,
             fronts: false,
             waits: false,
             power: false,
@@ -207,6 +212,8 @@ pub struct RunReport {
     pub joins: usize,
     /// The attempts of transactions with changes: committed, aborted, and with an unknown outcome.
     pub attempts: [u64; 3],
+    /// How long the last wave of the crowd took, if it was checked.
+    pub last_wave: Option<Duration>,
     /// What the fronts did.
     pub redis: RedisCounts,
     /// What happened to the power.
@@ -283,6 +290,7 @@ struct Run {
     /// The tablets whose masters have been full since then. Moves may have relieved them later.
     full_tablets: Vec<Tablet>,
     has_begun_last_audit: bool,
+    last_wave: LastWave,
     deaths: u64,
     /// The last decided slot that was looked at.
     slot: u64,
@@ -395,6 +403,7 @@ impl Run {
         self.stop_snapshots();
         self.stop_restores();
         self.stop_fronts();
+        self.stop_crowd();
         self.world.schedule(now + POLL, DriverStep::Health);
     }
 

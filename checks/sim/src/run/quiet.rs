@@ -46,7 +46,7 @@ impl Run {
         if lacking.is_empty() || self.read_since.is_some() {
             self.record_full_tablets();
         }
-        if lacking.is_empty() {
+        if lacking.is_empty() && !self.step_last_wave() {
             if let Some(since) = self.read_since {
                 // Tablets that the promise does not cover may have come back during the last reads.
                 if self.begin_last_audit() {
@@ -168,6 +168,7 @@ impl Run {
         lacking.extend(self.pending_restores());
         lacking.extend(self.pending_moves());
         lacking.extend(self.pending_transactions());
+        lacking.extend(self.pending_crowd());
         lacking.extend(self.pending_fronts());
         lacking.extend(self.pending_cold_calls());
         let Some(coordinator) = inspect::recorded(&self.world) else {

@@ -12,6 +12,7 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 
 use super::ballast::Ballast;
 use super::clients::RunClients;
+use super::crowd::LastWave;
 use super::layout::LayoutWatch;
 use super::moves::RunMoves;
 use super::power::{PowerKind, PowerPlan};
@@ -62,6 +63,9 @@ const MEMORY_SIZES: [u64; 4] = [SEGMENTS, 24, 12, 12];
 /// The same for each master of an uneven seed. The smallest has no room for any move.
 const UNEVEN_SIZES: [u64; 5] = [SEGMENTS, SEGMENTS, SEGMENTS, 24, 8];
 
+/// The segments in a seed with a crowd, whose locks take more memory than the smallest masters have otherwise.
+const CROWD_SEGMENT: u32 = 64 << 10;
+
 /// The share of seeds in which the cluster is upgraded.
 const MIXED_PERCENT: u64 = 15;
 /// The least time for faults in such a seed: mostly enough to replace every process.
@@ -92,6 +96,9 @@ impl Run {
         let is_general = !options.power && !options.machines && !options.rescue;
         let group_only = rng.percent(10) && is_general;
         let mut settings = settings(&mut rng, replicas);
+        if options.crowd {
+            settings.segment_size = CROWD_SEGMENT;
+        }
         let mut power = options.power.then(|| PowerPlan::draw(options, &mut settings));
         let replicas = usize::from(settings.replicas);
         let kind = power.as_ref().map(|plan| plan.kind);
@@ -177,6 +184,7 @@ impl Run {
             full_tablets: Vec::new(),
             layout: LayoutWatch::default(),
             has_begun_last_audit: false,
+            last_wave: LastWave::None,
             deaths: 0,
             slot: 0,
             dead: BTreeMap::new(),
@@ -195,6 +203,7 @@ impl Run {
         self.plan_snapshots(options);
         self.plan_fronts(options, is_gentle);
         self.plan_restores(options);
+        self.plan_crowd(options);
         self.step_moves();
     }
 

@@ -18,7 +18,7 @@ const PERCENT: u64 = 40;
 pub(super) fn draw(options: Options) -> Option<Rng> {
     let mut rng = Rng::new(options.seed).fork(95);
     let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED && !options.network;
-    (is_drawn || options.transactions).then_some(rng)
+    (is_drawn || options.transactions || options.crowd).then_some(rng)
 }
 
 /// Whether tables are dropped beside the transactions. Only a cluster of version 20 settles them first.
@@ -46,7 +46,7 @@ impl Run {
     }
 
     /// Whether the first client can read the whole bank.
-    fn may_audit(&self) -> bool {
+    pub(super) fn may_audit(&self) -> bool {
         let state = inspect::recorded(&self.world);
         state.is_some_and(|state| self.unserved(&state).is_empty())
     }

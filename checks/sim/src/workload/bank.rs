@@ -11,6 +11,8 @@ use crate::rng::Rng;
 /// The keys below this are accounts, and the next [`TOKENS`] may have the token.
 pub(crate) const ACCOUNTS: u64 = 6;
 pub(crate) const TOKENS: u64 = 3;
+/// The key that a whole crowd reads. The keys of its members follow, all in a table of their own.
+pub(crate) const POPULAR: u64 = 100;
 /// The first table is ordered, and has the even keys.
 pub(crate) const TABLES: [&str; 2] = ["bank0", "bank1"];
 /// The start of the keys that transactions also write to the tellers' journal. No check reads them.
@@ -19,6 +21,10 @@ pub(crate) const JOURNAL_PREFIX: &[u8] = b"journal-";
 const OVERDRAFT: i64 = -40;
 /// Attempts in a list.
 const LISTED: usize = 12;
+
+fn is_token(key: u64) -> bool {
+    (ACCOUNTS..ACCOUNTS + TOKENS).contains(&key)
+}
 
 pub(crate) fn name(key: u64) -> Vec<u8> {
     format!("bank-{key}").into_bytes()
@@ -78,6 +84,8 @@ pub enum Business {
     Append(Vec<u64>),
     /// Reads two accounts and changes the first. Two of these in opposite order are a write skew.
     Skew(u64, u64),
+    /// Reads these keys and changes the first.
+    Review(Vec<u64>),
     /// Gives the token to the next key.
     PassToken,
     /// Reads all keys.
@@ -103,7 +111,7 @@ impl Business {
     pub(crate) fn keys(&self) -> Vec<u64> {
         match self {
             Self::Transfer(first, other, _) | Self::Skew(first, other) => vec![*first, *other],
-            Self::Append(keys) => keys.clone(),
+            Self::Append(keys) | Self::Review(keys) => keys.clone(),
             Self::PassToken => (ACCOUNTS..ACCOUNTS + TOKENS).collect(),
             Self::Audit => (0..ACCOUNTS + TOKENS).collect(),
         }
@@ -120,7 +128,7 @@ impl Business {
             Self::Transfer(.., amount) if read[0].1.balance - amount < OVERDRAFT => Vec::new(),
             Self::Transfer(.., amount) => vec![add(&read[0], -amount), add(&read[1], amount)],
             Self::Append(_) => read.iter().map(|entry| add(entry, 0)).collect(),
-            Self::Skew(..) => vec![add(&read[0], 0)],
+            Self::Skew(..) | Self::Review(_) => vec![add(&read[0], 0)],
             Self::PassToken => match read.iter().position(|(_, account)| account.writer() != 0) {
                 Some(at) => vec![(read[at].0, None), add(&read[(at + 1) % read.len()], 0)],
                 None => vec![add(&read[0], 0)],
@@ -130,9 +138,9 @@ impl Business {
     }
 }
 
-/// The reads for the graph. A miss of the token names no attempt, so only accounts are among them.
+/// The reads for the graph. A miss of the token names no attempt, so the token is not among them.
 pub(crate) fn dependencies(read: &[(u64, Account)]) -> Vec<(u64, AttemptNumber)> {
-    let accounts = read.iter().filter(|(key, _)| *key < ACCOUNTS);
+    let accounts = read.iter().filter(|(key, _)| !is_token(*key));
     accounts.map(|(key, account)| (*key, account.writer())).collect()
 }
 
@@ -142,12 +150,12 @@ pub(crate) fn audit(attempts: &mut AttemptHistory, invoked: u64, read: &[(u64, A
     use crate::check::serial::is_fast;
     let total: i64 = read.iter().map(|(_, account)| account.balance).sum();
     let tokens =
-        read.iter().filter(|(key, account)| *key >= ACCOUNTS && account.writer() != 0).count();
+        read.iter().filter(|(key, account)| is_token(*key) && account.writer() != 0).count();
     // A power failure may take back the fast commit that has made the first token.
     let was_made = (0..).zip(&attempts.all).any(|(number, attempt)| {
         matches!(attempt.outcome, Committed(stamp) if stamp < invoked)
             && !(attempts.has_power_failed && is_fast(number))
-            && attempt.writes.iter().any(|(key, _)| *key >= ACCOUNTS)
+            && attempt.writes.iter().any(|(key, _)| is_token(*key))
     });
     if total != 0 || tokens > 1 || (was_made && tokens == 0) {
         attempts

@@ -10,12 +10,12 @@ use ramkeep_wire::BootId;
 use super::{MachineRole, RunningProcess, World};
 use crate::context::Context;
 use crate::network::ProcessId;
-use crate::node::{CoordinatorNode, ServerNode, SimNode};
+use crate::node::{ClientNode, CoordinatorNode, ServerNode, SimNode};
 use crate::workload::ClientStep;
 use crate::workload::bank::Business;
 use crate::workload::client::ClientDriver;
 use crate::workload::tables::AdminDriver;
-use crate::workload::teller::Teller;
+use crate::workload::teller::{Crowd, Teller};
 
 impl World {
     /// The process on a machine.
@@ -97,12 +97,20 @@ impl World {
         }
     }
 
-    /// Gives the client on a machine a teller, or changes its teller, and lets it act.
-    pub(crate) fn with_teller(&mut self, machine: usize, change: impl FnOnce(&mut Option<Teller>)) {
+    /// The crowd of the client on a machine.
+    pub(crate) fn crowd(&self, machine: usize) -> Option<&Crowd> {
+        match self.node(machine)? {
+            SimNode::Client(node) => node.crowd.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Changes the client on a machine, and lets it act.
+    pub(crate) fn change_client(&mut self, machine: usize, change: impl FnOnce(&mut ClientNode)) {
         if let Some(process) = self.machines[machine].process {
             self.with(process, |node, context| {
                 if let SimNode::Client(node) = node {
-                    change(&mut node.teller);
+                    change(node);
                     node.drive(context);
                 }
             });
@@ -112,8 +120,8 @@ impl World {
     /// Replaces the jobs of the teller on a machine, if it has one.
     pub(crate) fn instruct_teller(&mut self, machine: usize, scripted: &[Business]) {
         if self.teller(machine).is_some() {
-            self.with_teller(machine, |teller| {
-                teller.iter_mut().for_each(|teller| teller.only(scripted.to_vec()));
+            self.change_client(machine, |client| {
+                client.teller.iter_mut().for_each(|teller| teller.only(scripted.to_vec()));
             });
         }
     }

@@ -1,5 +1,6 @@
 //! A teller: the part of a client that works on the bank, one job at a time.
 
+mod crowd;
 mod looking;
 mod transacting;
 
@@ -11,6 +12,7 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::indexes::{BY_KEY, SortedBy};
 use ramkeep_wire::{Micros, TableId};
 
+pub use self::crowd::{Crowd, Wave};
 use self::looking::{Listing, Swap};
 use self::transacting::Transacting;
 use super::bank::{ACCOUNTS, Business, TABLES};
@@ -88,6 +90,22 @@ impl<L: Clone> Desk<'_, '_, L> {
     fn set_index(&mut self, name: &str, by: Option<SortedBy>) -> JobStep {
         self.ask(Request::SetIndex { table: self.tables[0], name: name.to_owned(), by, once: None })
     }
+}
+
+/// Closes a call that is over, and returns the results of its operations.
+fn take_results<L: Clone>(
+    session: &mut ClientSession<L>,
+    call: CallId,
+    begun: Vec<Result<OpId, NotStarted>>,
+) -> Vec<OpResult> {
+    let take = |begun| match begun {
+        Ok(op) => session.take(op),
+        Err(NotStarted::Refused(error)) => Err(error),
+        Err(NotStarted::Full) => unreachable!("a teller has few operations"),
+    };
+    let results = begun.into_iter().map(take).collect();
+    session.close(call);
+    results
 }
 
 fn by_field(name: &str) -> SortedBy {
@@ -179,24 +197,17 @@ impl Teller {
         session: &mut ClientSession<L>,
     ) -> bool {
         let now = context.now;
-        let (mut job, deadline, results) =
-            match self.running.take_if(|running| session.is_over(running.call)) {
-                Some(over) => {
-                    let take = |begun| match begun {
-                        Ok(op) => session.take(op),
-                        Err(NotStarted::Refused(error)) => Err(error),
-                        Err(NotStarted::Full) => unreachable!("a teller has few operations"),
-                    };
-                    let results = over.begun.into_iter().map(take).collect();
-                    session.close(over.call);
-                    (over.job, over.deadline, results)
-                }
-                None if self.next_timeout().is_none_or(|at| at > now) => return false,
-                None => match self.draw(context, session) {
-                    Some(job) => (job, now + DEADLINE, Vec::new()),
-                    None => return true,
-                },
-            };
+        let (mut job, deadline, results) = match self
+            .running
+            .take_if(|running| session.is_over(running.call))
+        {
+            Some(over) => (over.job, over.deadline, take_results(session, over.call, over.begun)),
+            None if self.next_timeout().is_none_or(|at| at > now) => return false,
+            None => match self.draw(context, session) {
+                Some(job) => (job, now + DEADLINE, Vec::new()),
+                None => return true,
+            },
+        };
         let call = session.open();
         let tables = self.tables.clone();
         let journal = self.journal;
