@@ -7,6 +7,7 @@ mod bullmq;
 mod cold_start;
 mod collections;
 mod compare;
+mod contention;
 mod drills;
 mod eviction;
 mod footprint;
@@ -37,6 +38,8 @@ enum Benchmark {
     Locks,
     /// Sales from one stock, with frames in DATA on a disk. Needs redis-server
     Sales { data: PathBuf },
+    /// Contended transactions through a burst, with frames in DATA on a disk. Runs all SHAPES unless some are named
+    Contention { data: PathBuf, shapes: Vec<contention::Shape> },
     /// Writes beside watchers of prefixes
     Prefixes,
     /// How soon a group drops dead members. It starts itself with the number of each PROCESS
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
         Benchmark::Machines => drills::machines(),
         Benchmark::Locks => locks::run(),
         Benchmark::Sales { data } => sales::run(&data),
+        Benchmark::Contention { data, shapes } => contention::run(&data, &shapes),
         Benchmark::Prefixes => prefixes::run(),
         Benchmark::Members { process } => members::run(process),
         Benchmark::Collections { data } => collections::run(&data),

@@ -38,8 +38,12 @@ fn text(reply: Reply) -> BenchResult<Option<String>> {
         Reply::Bulk(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Reply::Status(text) => Ok(Some(text.to_string())),
         Reply::Integer(number) => Ok(Some(number.to_string())),
-        Reply::Null => Ok(None),
+        Reply::Array(replies) => {
+            let texts = replies.into_iter().map(text).collect::<BenchResult<Vec<_>>>()?;
+            Ok(Some(Vec::from_iter(texts.into_iter().flatten()).join(" ")))
+        }
+        Reply::Null | Reply::NullArray => Ok(None),
         Reply::Error(why) => Err(format!("a command has failed: {why}").into()),
-        _ => Err("a reply is neither a string nor a number".into()),
+        _ => Err("a reply is no string, number or array".into()),
     }
 }
