@@ -181,7 +181,10 @@ fn safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions() {
         let mut state = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST).unwrap();
         for (owner, tablet) in grants(&state, new).into_iter().filter(|_| has_changed) {
             assert_eq!(state.successor_of(old), None);
-            assert_eq!(state.tables().tablets_without_spares().next().unwrap().1, Version(3 * VERSION_STEP));
+            assert_eq!(
+                state.tables().tablets_without_spares().next().unwrap().1,
+                Version(3 * VERSION_STEP)
+            );
             let map = state.map_version();
             decide(&mut state, &Command::TabletsPrepared { owner, tablets: vec![tablet], map });
         }
@@ -192,7 +195,9 @@ fn safety_a_restored_table_that_has_changed_its_owners_gets_spare_versions() {
 #[test]
 fn safety_a_restored_table_gets_versions_above_those_that_the_old_one_has_reached() {
     // The first write to another restored table has made a master of the old table jump.
-    for (reached, spare) in [(VERSION_STEP - 1, None), (VERSION_STEP, Some(3)), (5 * VERSION_STEP + 9, Some(7))] {
+    for (reached, spare) in
+        [(VERSION_STEP - 1, None), (VERSION_STEP, Some(3)), (5 * VERSION_STEP + 9, Some(7))]
+    {
         let (mut state, servers, old) = cluster();
         let new = served(&mut state, "new");
         let command = restore(&state, &[(new, "t".into())], false);
