@@ -287,6 +287,7 @@ impl State {
         for owner in self.tables.begin_drop(table) {
             // A fenced owner will never confirm, and serves nothing.
             if self.servers.by_id(owner).is_none_or(|server| server.fenced) {
+                self.tables.assume_last_version(owner);
                 self.tables.confirm_drop(table, owner);
             }
             // This table may be the last that waited for the log of a crashed owner.

@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! 1. A table needs spare versions if its tablets have changed since its reservation, or if a master of the old table
-//!    has reached that reservation. It then gets its name only when each owner has them on the disks
+//!    may have reached that reservation. It then gets its name only when each owner has them on the disks
 //!    (rule `restore-reuses-no-version`).
 //! 2. No master hears of spare versions while an old table may take writes.
 
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::coordinator::{ReservedVersions, Tablet};
 use ramkeep_wire::limits::{MAX_RESTORED_VERSION, VERSION_STEP};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{TableId, Version};
+use ramkeep_wire::{ServerId, TableId, Version};
 use serde::{Deserialize, Serialize};
 
 use super::{TableRecord, Tables, grant};
@@ -66,6 +66,16 @@ impl Tables {
         planted::hook!(OLD_VERSIONS_UNKNOWN => return);
         if self.replaced().any(|old| !old.is_released() && dropped.contains(&old.table.table)) {
             self.spares.reached = self.spares.reached.max(safe);
+        }
+    }
+
+    /// A master that has crashed reports no safe version. If it still has a replaced table, it may have reached
+    /// every reservation.
+    pub(super) fn assume_last_version(&mut self, crashed: ServerId) {
+        planted::hook!(OLD_VERSIONS_UNKNOWN => return);
+        if self.replaced().any(|old| old.dropping.iter().any(|owners| owners.contains(&crashed))) {
+            let reserved = self.spares.waiting.values().map(|(versions, _)| versions.reserved);
+            self.spares.reached = reserved.fold(self.spares.reached, Version::max);
         }
     }
 

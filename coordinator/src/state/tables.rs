@@ -355,6 +355,7 @@ impl Tables {
     pub(super) fn owner_fenced(&mut self, server: ServerId) -> Changed {
         let dropping = self.unsettled().filter(|record| record.dropping.is_some());
         let dropping = Vec::from_iter(dropping.map(|record| record.table.table));
+        self.assume_last_version(server);
         self.confirm_drops(server, &dropping)
     }
 

@@ -39,6 +39,17 @@ fn restore(state: &State, names: &[(TableId, String)], is_forced: bool) -> Comma
     })
 }
 
+/// Lets the owners confirm the spare versions that are due, and returns the number of those tablets.
+fn confirm_spares(state: &mut State) -> usize {
+    let due = Vec::from_iter(state.tables().tablets_without_spares().map(|(tablet, _)| *tablet));
+    for tablet in &due {
+        let grant = TabletGrant { table: tablet.table, first: tablet.first, last: tablet.last };
+        let map = state.map_version();
+        decide(state, &Command::TabletsPrepared { owner: tablet.owner, tablets: vec![grant], map });
+    }
+    due.len()
+}
+
 fn is_dropping(state: &State, table: TableId) -> bool {
     state.table(table).unwrap().dropping.is_some()
 }
@@ -62,9 +73,9 @@ fn a_table_is_served_until_all_its_tablets_are_closed() {
 #[test]
 fn safety_a_table_with_a_tablet_that_is_down_goes_only_by_force() {
     let (mut state, [first, second], table) = cluster();
-    let names = vec![(served(&mut state, "new"), "t".to_owned())];
     crash(&mut state, second);
     decide(&mut state, &Command::Fenced { server: second });
+    let names = vec![(served(&mut state, "new"), "t".to_owned())];
     let client = leased(&mut state, 9);
     for command in [drop_once("t", once(client, 1)), Command::ReplaceTables(names.clone())] {
         assert_eq!(state.apply(&command), Err(Refused::NoMaster));
@@ -76,6 +87,7 @@ fn safety_a_table_with_a_tablet_that_is_down_goes_only_by_force() {
         assert_eq!(decide(&mut state, &command), Applied::Table(table));
         assert!(state.is_drop_forced(table));
         decide(&mut state, &Command::TablesDropped { owner: first, tables: vec![table] });
+        assert_eq!(confirm_spares(&mut state) > 0, command != Command::ForceDrop(table));
         assert!(state.table(table).is_none() && !state.is_drop_forced(table));
         let before = state.clone();
         decide(&mut state, &command);
@@ -210,6 +222,27 @@ fn safety_a_restored_table_gets_versions_above_those_that_the_old_one_has_reache
         assert_eq!(due, spare.map(|steps| Version(steps * VERSION_STEP)));
         assert_eq!(state.successor_of(old), spare.is_none().then_some(new));
     }
+}
+
+#[test]
+fn safety_a_restored_table_gets_spare_versions_if_a_master_of_the_old_one_crashes() {
+    let (mut state, [first, second], _) = cluster();
+    let new = served(&mut state, "new");
+    // The new table has no tablet on the master that crashes.
+    let third = up(&mut state, 3);
+    let wide = served(&mut state, "wide");
+    let command = restore(&state, &[(new, "wide".into())], false);
+    decide(&mut state, &command);
+    close_all(&mut state);
+    for owner in [first, second] {
+        let safe = Version(1);
+        decide(&mut state, &Command::TablesDroppedAt { owner, tables: vec![wide], safe });
+    }
+    crash(&mut state, third);
+    decide(&mut state, &Command::Fenced { server: third });
+    assert_eq!(state.successor_of(wide), None);
+    assert_eq!(confirm_spares(&mut state), grants(&state, new).len());
+    assert_eq!(state.successor_of(wide), Some(new));
 }
 
 #[test]
