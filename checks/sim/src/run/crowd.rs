@@ -58,8 +58,8 @@ impl Run {
         self.last_wave == LastWave::Begun
     }
 
-    /// The one write of the popular key can reach a member in any of its transactions. But if readers made each
-    /// other conflict, every last transaction would have the two conflicts after which it reserves its keys.
+    /// The one write of the popular key ends well before the members' last transactions. If readers made each
+    /// other conflict, each of those would still have the two conflicts after which it reserves its keys.
     fn check_last_wave(&mut self) {
         let Some(wave) = self.world.crowd(self.clients[0]).map(|crowd| crowd.wave.clone()) else {
             return;

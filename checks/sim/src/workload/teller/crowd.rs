@@ -19,7 +19,7 @@ use crate::workload::bank::{Business, POPULAR};
 const TABLE: &str = "crowd";
 /// The members whose keys the writer reads.
 const REVIEWED: u64 = 4;
-/// The transactions of each member in the last wave, one after the other.
+/// The transactions that each member begins in the last wave after the writer has ended.
 const LAST_ROUNDS: u64 = 3;
 
 /// What a wave has taken.
@@ -84,7 +84,7 @@ impl Crowd {
         self.waves = 0;
     }
 
-    /// Begins one more wave, in which each member runs several transactions.
+    /// Begins one more wave, in which the members go on while the writer runs, and for some transactions after that.
     pub fn begin_last_wave(&mut self) {
         self.waves = 1;
         self.rounds = LAST_ROUNDS;
@@ -164,6 +164,9 @@ impl Crowd {
         context: &mut Context<'_>,
         session: &mut ClientSession<L>,
     ) -> bool {
+        let waits_for_writer = self.rounds == LAST_ROUNDS
+            && self.members[0].running.is_some()
+            && self.wave.failure.is_none();
         let member = &mut self.members[at];
         let deadline = context.now + DEADLINE;
         let over = member.running.take_if(|(_, open)| session.is_over(open.call));
@@ -173,7 +176,7 @@ impl Crowd {
             transaction = running;
             results = take_results(session, call, begun);
         } else if member.running.is_none() && member.left > 0 {
-            member.left -= 1;
+            member.left -= u64::from(!waits_for_writer);
             transaction =
                 Box::new(Transacting::new(context, self.draw_business(at), false, deadline));
             results = Vec::new();
