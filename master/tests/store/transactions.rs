@@ -11,13 +11,14 @@ use ramkeep_wire::transaction::{
     Vote, Watch, write_peer,
 };
 use ramkeep_wire::{
-    ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, TableId, Version, WallTime,
+    ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, ServerId, TableId, Version,
+    WallTime,
 };
 
 use super::scan::everything;
 use crate::rig::{
-    Connection, Reply, TABLE, ask, call, call_of, call_or_park, limit, make_durable, plain,
-    recovered, segments, store,
+    Connection, MASTER, Reply, TABLE, ask, call, call_of, call_or_park, config, limit, log_of,
+    make_durable, plain, recover_table, recovered, segments, store,
 };
 
 /// The primary of the first transaction of a client.
@@ -137,9 +138,10 @@ fn readers_share_a_lock_that_keeps_writers_out() {
 
 #[test]
 fn a_thousand_shared_locks_outlive_a_crash_and_crowd_no_bucket() {
-    let store = store(true, 4_096, 200);
-    assert!((1..=1_000).all(|client| locks(&store, client, b"k", Change::Read, b"")));
-    let store = recovered(&store);
+    let crashed = store(true, 64 << 10, 32);
+    assert!((1..=1_000).all(|client| locks(&crashed, client, b"k", Change::Read, b"")));
+    let store = Store::new(config(ServerId(8), 4 << 20, 64 << 10)).unwrap();
+    recover_table(&store, LogPosition::ZERO, &log_of(&crashed, MASTER));
     for client in 1..=1_000 {
         assert_eq!(plain(&store, Op::Write, b"k", b"new").status, Status::RetryLater);
         assert_eq!(vote(&store, client, b"k"), Some(Vote::Locked));

@@ -149,7 +149,7 @@ async fn an_order_takes_tablets_of_many_tables_and_one_that_is_refused_holds_up_
 
     let dropped = (1..499).map(other).collect();
     let reply = server.order(OrderCommand::DropTables(dropped));
-    assert_eq!(reply, OrderReply::Done);
+    assert!(matches!(reply, OrderReply::Dropped(_)), "{reply:?}");
     let answers = ask(&server, &[written.to_vec()]).await;
     assert_eq!(answers[&0].0, Status::WrongServer);
     assert_eq!((answers[&1].0, answers[&2].0), (Status::Ok, Status::Ok));

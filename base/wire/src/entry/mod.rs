@@ -255,7 +255,11 @@ impl Entry<'_> {
         match self {
             Self::Object(Object { table, key, .. })
             | Self::Tombstone(Tombstone { table, key, .. }) => Spot::of_entry(*table, key, hash),
-            _ => hash.spot(),
+            Self::Completion(_)
+            | Self::SafeVersion(_)
+            | Self::SegmentHeader(_)
+            | Self::Digest(_)
+            | Self::Active(_) => hash.spot(),
         }
     }
 
