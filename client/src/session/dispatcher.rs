@@ -281,7 +281,7 @@ impl Dispatcher {
         let routes = cluster.routes();
         match routes.route(slot.table, slot.hash) {
             Route::Server(server)
-                if self.servers.queue_for(server, op, &mut self.slots, routes) => {}
+                if self.servers.queue_for(now, server, op, &mut self.slots, routes) => {}
             Route::Server(_) | Route::NotServed => {
                 let Some(slot) = self.slots.get_mut(op) else {
                     return;
@@ -480,7 +480,7 @@ impl Dispatcher {
             return Ok(());
         };
         if let Some(slot) = self.slots.get(op) {
-            self.servers.count_answer(server, slot.op);
+            self.servers.count_answer(server, slot);
         }
         self.slots.clear_owed(op);
         let Some(slot) = self.slots.get_mut(op) else {
@@ -510,7 +510,7 @@ impl Dispatcher {
                 let owner = ServerId(item.version.0);
                 let is_queued = is_first
                     && owner != server
-                    && self.servers.queue_for(owner, op, &mut self.slots, cluster.routes());
+                    && self.servers.queue_for(now, owner, op, &mut self.slots, cluster.routes());
                 if !is_queued {
                     self.wait(op, Awaited::Map(map), now + MAP_REFRESH_TIMEOUT);
                 }

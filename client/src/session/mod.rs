@@ -16,6 +16,7 @@
 //! | `capacity.rs` | measures how much pending work the session can still take |
 //! | `dispatcher.rs` | routes operations, handles their answers, and retries them |
 //! | `servers.rs` | has a send queue for each server, and detects servers that stop answering |
+//! | `pacing.rs` | holds the reads of transactions back while a popular key is written and commits pile up |
 //! | `connections.rs` | tracks the connections that are open or wanted |
 //! | `cluster.rs` | talks to the coordinators, for the tablet map (`map.rs`) and the client lease (`lease.rs`) |
 //! | `commits.rs` | commits transactions, in one phase (`one_phase.rs`) or two (`commit_state.rs`) |
@@ -48,7 +49,7 @@
 //! 3. `Timeout { maybe_applied: false }` and `Unavailable` mean that no server has applied the operation, and
 //!    that none will.
 //! 4. Operations on one server leave in the order in which they were begun, unless they are sent
-//!    again.
+//!    again, or are reads of transactions.
 //! 5. The session sends and receives only on the newest connection to each target.
 //! 6. A cancelled call keeps only the slots for which a server still owes an answer.
 
@@ -64,6 +65,7 @@ mod lease;
 mod map;
 mod measuring;
 mod one_phase;
+mod pacing;
 mod servers;
 mod slots;
 #[cfg(test)]

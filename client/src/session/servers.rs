@@ -18,7 +18,8 @@ use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_ITEMS, WAIT_HEARTBEAT};
 use ramkeep_wire::{ClientLease, Micros, Party, RpcId, ServerId};
 
 use super::map::Routes;
-use super::slots::{Awaited, OpId, OperationPhase, Slots};
+use super::pacing::ReadPacing;
+use super::slots::{Awaited, OpId, OperationPhase, OperationSlot, Slots};
 use crate::limits::{
     MAX_BATCH_BYTES, MAX_PENDING, SILENCE_DIVISOR, SILENCE_TIMEOUT, backoff, reconnect_backoff,
 };
@@ -60,7 +61,7 @@ impl ServerQueues {
     #[cfg(feature = "shell")]
     pub(super) fn unsent(&self) -> usize {
         let ready = self.ready.iter().filter_map(|server| self.servers.get(server));
-        ready.map(|known| known.queue.len()).sum()
+        ready.map(KnownServer::unsent).sum()
     }
 
     /// Whether the servers with unsent operations have enough for a useful batch, on average.
@@ -80,6 +81,7 @@ impl ServerQueues {
     #[inline(always)]
     pub(super) fn queue_for(
         &mut self,
+        now: Micros,
         server: ServerId,
         op: OpId,
         slots: &mut Slots,
@@ -89,6 +91,7 @@ impl ServerQueues {
             return false;
         };
         slot.phase = OperationPhase::Queued(server);
+        let is_held = known.pacing.holds(now, op, slot);
         if slot.scan.is_some() {
             slots.fit_scan(op, routes);
         }
@@ -98,7 +101,9 @@ impl ServerQueues {
             let phase = |op: &OpId| slots.get(*op).map(|slot| slot.phase);
             known.queue.retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
         }
-        known.queue.push_back(op);
+        if !is_held {
+            known.queue.push_back(op);
+        }
         if known.mark_ready() {
             self.ready.push_back(server);
         }
@@ -147,7 +152,7 @@ impl ServerQueues {
         let mut count = 0;
         let mut envelope_lease = None;
         while known.is_ready() && count < MAX_ITEMS && out.len() - start < MAX_BATCH_BYTES {
-            let Some(&op) = known.queue.front() else {
+            let Some(op) = known.next_unsent() else {
                 break;
             };
             let slot = slots.get_mut(op);
@@ -182,6 +187,7 @@ impl ServerQueues {
             slot.owed_by = Some(server);
             known.queue.pop_front();
             *known.owed(slot.op) += 1;
+            known.pacing.count_sent(slot.is_paced);
             count += 1;
         }
         if count == 0 {
@@ -211,11 +217,12 @@ impl ServerQueues {
         }
     }
 
-    /// Counts the answer to one operation of this kind.
+    /// Counts the answer to one operation.
     #[inline]
-    pub(super) fn count_answer(&mut self, server: ServerId, op: Op) {
+    pub(super) fn count_answer(&mut self, server: ServerId, slot: &OperationSlot) {
         if let Some(known) = self.servers.get_mut(&server) {
-            let owed = known.owed(op);
+            known.pacing.count_answer(slot.is_paced);
+            let owed = known.owed(slot.op);
             *owed = owed.saturating_sub(1);
         }
     }
@@ -249,6 +256,7 @@ impl ServerQueues {
             known.is_connecting = false;
             known.in_flight = 0;
             known.waits = 0;
+            known.pacing.link_down();
             known.paused_until = None;
             if let Some(reason) = failure {
                 known.failures += 1;
@@ -288,6 +296,7 @@ struct KnownServer {
     paused_until: Option<Micros>,
     /// Operations to be sent; those finished meanwhile are skipped.
     queue: VecDeque<OpId>,
+    pacing: ReadPacing,
     in_flight: usize,
     /// Number of outstanding *waits*: reads that the master answers only when a key changes. `in_flight`
     /// excludes them, because a healthy server may hold them for seconds.
@@ -309,8 +318,21 @@ impl KnownServer {
     fn is_ready(&self) -> bool {
         self.paused_until.is_none()
             && !self.is_connecting
-            && !self.queue.is_empty()
+            && (!self.queue.is_empty() || self.pacing.has_due_read())
             && self.in_flight < MAX_IN_FLIGHT_ITEMS
+    }
+
+    fn unsent(&self) -> usize {
+        self.queue.len() + self.pacing.len()
+    }
+
+    /// The operation that leaves next. It is then the first of the queue.
+    #[inline]
+    fn next_unsent(&mut self) -> Option<OpId> {
+        if let Some(read) = self.pacing.release(!self.queue.is_empty()) {
+            self.queue.push_front(read);
+        }
+        self.queue.front().copied()
     }
 
     /// Marks the server if it is ready. Returns whether the caller must add it to the ready list.
@@ -329,7 +351,7 @@ impl KnownServer {
 
     /// Whether the server owes answers, or a handshake that operations wait for.
     fn is_awaited(&self) -> bool {
-        self.in_flight + self.waits > 0 || (self.is_connecting && !self.queue.is_empty())
+        self.in_flight + self.waits > 0 || (self.is_connecting && self.unsent() > 0)
     }
 
     /// Whether the server is suspected of having been replaced. True after [`SILENCE_TIMEOUT`]
@@ -359,7 +381,7 @@ impl KnownServer {
 
     /// When the pause ends or the server counts as silent, whichever is first.
     fn next_timeout(&self) -> Option<Micros> {
-        let pause = self.paused_until.filter(|_| !self.queue.is_empty());
+        let pause = self.paused_until.filter(|_| self.unsent() > 0);
         let silence = self.is_awaited().then(|| self.next_suspicion());
         pause.into_iter().chain(silence).min()
     }

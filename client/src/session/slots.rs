@@ -133,6 +133,8 @@ pub(super) struct OperationSlot {
     /// Whether the operation is a wait that fails early if its master is lost, silent or not ready. That lets
     /// a watch notice an outage before the wait's long deadline.
     pub(super) is_interruptible: bool,
+    /// Whether the operation counts towards the limit of `pacing.rs`.
+    pub(super) is_paced: bool,
     pub(super) deadline: Micros,
     /// The number of retries, for the backoff.
     pub(super) attempts: u32,
@@ -223,6 +225,7 @@ impl Slots {
             lease: ClientLease::NONE,
             uncertain: false,
             is_interruptible: false,
+            is_paced: false,
             deadline: Micros(0),
             attempts: 0,
             refused_by: None,

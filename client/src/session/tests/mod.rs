@@ -3,6 +3,7 @@
 mod coordinators;
 mod failures;
 mod operations;
+mod pacing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
