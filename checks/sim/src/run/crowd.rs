@@ -8,7 +8,7 @@ use super::{Options, Run};
 use crate::rng::Rng;
 use crate::workload::teller::Crowd;
 
-/// How long the last wave may take.
+/// How long the last wave may take after its write.
 const MAX_WAVE: Duration = Duration::from_secs(2);
 
 /// How far the check of the crowd has come.

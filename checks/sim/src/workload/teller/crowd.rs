@@ -26,7 +26,8 @@ const LAST_ROUNDS: u64 = 3;
 #[derive(Clone, Debug, Default)]
 pub struct Wave {
     pub members: u64,
-    pub began: Micros,
+    /// When the writer has ended. Its deadline bounds the time until then.
+    pub written: Micros,
     pub ended: Micros,
     /// The conflicts of the members' last transactions.
     pub late_conflicts: u64,
@@ -111,7 +112,7 @@ impl Crowd {
             self.members.iter_mut().for_each(|member| member.left = self.rounds);
             self.members[0].left = 1;
             let members = self.members.len() as u64;
-            self.wave = Wave { members, began: context.now, ..Wave::default() };
+            self.wave = Wave { members, ..Wave::default() };
         }
         if !self.is_in_wave {
             return;
@@ -194,7 +195,9 @@ impl Crowd {
             }
             ended => {
                 session.close(call);
-                if at > 0 && self.members[at].left == 0 {
+                if at == 0 {
+                    self.wave.written = context.now;
+                } else if self.members[at].left == 0 {
                     self.wave.late_conflicts += transaction.conflicts;
                 }
                 if let Err(error) = ended {
@@ -214,8 +217,9 @@ impl Crowd {
 }
 
 impl Wave {
+    /// How long the members have taken after the write.
     #[must_use]
     pub fn duration(&self) -> Duration {
-        self.ended.since(self.began)
+        self.ended.since(self.written)
     }
 }
