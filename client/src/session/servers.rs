@@ -186,8 +186,7 @@ impl ServerQueues {
             slot.phase = OperationPhase::Sent;
             slot.owed_by = Some(server);
             known.queue.pop_front();
-            *known.owed(slot.op) += 1;
-            known.pacing.count_sent(slot.is_paced);
+            known.count_sent(slot);
             count += 1;
         }
         if count == 0 {
@@ -341,6 +340,12 @@ impl KnownServer {
         let is_new = !self.is_marked_ready && self.is_ready();
         self.is_marked_ready |= is_new;
         is_new
+    }
+
+    #[inline]
+    fn count_sent(&mut self, slot: &OperationSlot) {
+        *self.owed(slot.op) += 1;
+        self.pacing.count_sent(slot.is_paced);
     }
 
     /// The counter of outstanding operations of this kind.
