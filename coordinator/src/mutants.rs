@@ -146,6 +146,8 @@ planted::mutants! {
     MOVE_WITHOUT_TAKEOVER = "move-without-takeover",
     /// Coordinator: merges a tablet that has left its owner and returned since the owner's check.
     MERGE_LATE = "merge-late",
+    /// Leader: asks a master to merge tablets that it still orders the master to take.
+    MERGE_WHILE_ASSIGNING = "merge-while-assigning",
     /// Coordinator: a table gets its name while masters still serve the table that it replaces.
     REPLACE_BEFORE_DROP = "replace-before-drop",
     /// Coordinator: drops a table without closing it, also while a tablet is down.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ramkeep_wire::coordinator::{Tablet, TabletState};
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{OrderCommand, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{LogPosition, MapVersion, Micros, ServerId};
@@ -30,11 +31,8 @@ impl MergeRound {
         self.retry_at = now + MERGE_INTERVAL;
         let mut runs: BTreeMap<ServerId, Vec<TabletGrant>> = BTreeMap::new();
         for record in state.tables().iter() {
-            for run in record.table.tablets.chunk_by(|tablet, next| tablet.owner == next.owner) {
-                if let [first, .., last] = run {
-                    let span = TabletGrant { last: last.last, ..grant(first) };
-                    runs.entry(first.owner).or_default().push(span);
-                }
+            for (owner, span) in mergeable_spans(&record.table.tablets) {
+                runs.entry(owner).or_default().push(span);
             }
         }
         for (owner, spans) in runs {
@@ -43,6 +41,24 @@ impl MergeRound {
             }
         }
     }
+}
+
+/// The spans of one table in which an owner serves several neighbours.
+///
+/// The owner of an `Assigning` tablet may have taken it already, and the order to take it is still repeated. The owner
+/// would refuse that order for ever once the tablet had other bounds.
+fn mergeable_spans(tablets: &[Tablet]) -> impl Iterator<Item = (ServerId, TabletGrant)> {
+    let is_served = |tablet: &Tablet| {
+        planted::hook!(MERGE_WHILE_ASSIGNING => return true);
+        tablet.state == TabletState::Normal
+    };
+    let runs = tablets.chunk_by(move |tablet, next| {
+        tablet.owner == next.owner && is_served(tablet) && is_served(next)
+    });
+    runs.filter_map(|run| {
+        let [first, .., last] = run else { return None };
+        Some((first.owner, TabletGrant { last: last.last, ..grant(first) }))
+    })
 }
 
 /// Handles the tablets that a master has merged. Proposes the same merge for each that is still several
@@ -66,5 +82,32 @@ pub(in crate::core) fn merged(
         tracing::info!(%owner, tablets = tablets.len(), "merging neighbours");
         let merge = Command::MergeTablets { owner, tablets, at };
         effects.push(LeaderEffect::Propose(merge, Origin::Own));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::{KeyHash, TableId};
+
+    use super::*;
+
+    #[test]
+    fn a_tablet_merges_only_when_the_map_says_that_it_is_served() {
+        use TabletState::{Assigning, Normal};
+        let states = [Normal, Normal, Assigning, Assigning, Normal, Normal, Normal];
+        let tablets = Vec::from_iter(states.into_iter().zip(0..).map(|(state, hash)| Tablet {
+            table: TableId(1),
+            first: KeyHash(hash),
+            last: KeyHash(hash),
+            owner: ServerId(1),
+            takeover: LogPosition(153),
+            state,
+        }));
+        let spans = mergeable_spans(&tablets).map(|(_, span)| (span.first.0, span.last.0));
+        assert_eq!(Vec::from_iter(spans), [(0, 1), (4, 6)]);
+    }
+
+    planted::caught! {
+        crate::mutants::MERGE_WHILE_ASSIGNING => a_tablet_merges_only_when_the_map_says_that_it_is_served,
     }
 }
