@@ -48,14 +48,15 @@ pub(super) struct ReadPacing {
 }
 
 impl ReadPacing {
-    /// Takes an operation that is about to be queued. Returns whether it is held instead.
+    /// Takes an operation that is about to be queued, and marks in its slot whether it counts as unanswered once it is
+    /// sent. Returns whether it is held instead of being queued.
     #[inline]
-    pub(super) fn holds(&mut self, now: Micros, op: OpId, slot: &mut OperationSlot) -> bool {
+    pub(super) fn mark_and_hold(&mut self, now: Micros, op: OpId, slot: &mut OperationSlot) -> bool {
         slot.is_paced = slot.step.is_some();
-        slot.op == Op::Watch && self.holds_read(now, op, slot)
+        slot.op == Op::Watch && self.mark_and_hold_read(now, op, slot)
     }
 
-    fn holds_read(&mut self, now: Micros, op: OpId, slot: &mut OperationSlot) -> bool {
+    fn mark_and_hold_read(&mut self, now: Micros, op: OpId, slot: &mut OperationSlot) -> bool {
         let item = Item::read(&mut Reader(&slot.item)).ok();
         let watch = item.and_then(|item| Watch::read(item.value));
         let Some(watch) = watch.filter(|watch| watch.purpose == WatchPurpose::Read) else {

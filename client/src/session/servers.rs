@@ -57,7 +57,7 @@ impl ServerQueues {
         self.servers.get(&server).is_some_and(|known| known.in_flight > 0)
     }
 
-    /// The number of operations that could be sent.
+    /// The number of operations that wait for servers which can take some. Held reads count too.
     #[cfg(feature = "shell")]
     pub(super) fn unsent(&self) -> usize {
         let ready = self.ready.iter().filter_map(|server| self.servers.get(server));
@@ -91,7 +91,7 @@ impl ServerQueues {
             return false;
         };
         slot.phase = OperationPhase::Queued(server);
-        let is_held = known.pacing.holds(now, op, slot);
+        let is_held = known.pacing.mark_and_hold(now, op, slot);
         if slot.scan.is_some() {
             slots.fit_scan(op, routes);
         }
