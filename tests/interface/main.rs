@@ -17,6 +17,7 @@ mod release;
 
 use std::process::{Command, Stdio};
 
+use parking_lot::{Mutex, MutexGuard};
 use ramkeep_cluster::Binary;
 
 /// The folder of the record.
@@ -25,6 +26,13 @@ const RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interface/rele
 /// Whether this run replaces the record with today's names and programs.
 fn is_recording() -> bool {
     std::env::var_os("RECORD_INTERFACE").is_some()
+}
+
+/// Lets one test at a time run its clusters. Unoptimised coordinators of several clusters starve each other on two
+/// cores, and their elections do not end.
+fn run_alone() -> MutexGuard<'static, ()> {
+    static RUNNING: Mutex<()> = Mutex::new(());
+    RUNNING.lock()
 }
 
 /// The program under test, with nothing of the environment's settings.

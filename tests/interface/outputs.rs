@@ -249,6 +249,7 @@ fn check_that_the_manual_lists_every_metric(names: &Names) {
 
 #[test]
 fn json_fields_and_metrics_are_as_listed() {
+    let _alone = crate::run_alone();
     let mut reader = Reader::new();
     let file =
         |name: &str, text: &str| fs::write(reader.directory.path().join(name), text).unwrap();
@@ -314,6 +315,7 @@ fn json_fields_and_metrics_are_as_listed() {
 /// The other drills share most fields with these. `tests/system/processes/drills.rs` reads their own.
 #[test]
 fn the_reports_of_drills_are_as_listed() {
+    let _alone = crate::run_alone();
     let mut reader = Reader::new();
     reader.read("drill crash", "--size 1MiB --steady 100ms --seed 1 --poll never");
     reader.read("drill cold", "--size 1MiB");

@@ -22,6 +22,7 @@ fn the_programs_of_the_release_run() -> Result<(), Error> {
         snippets::run()?;
         return prose::run();
     }
+    let _alone = crate::run_alone();
     let cluster = Cluster::start_blocking()?;
     // The tutorial's program makes one sale in a closed shop, and ends.
     cluster.blocking_client().create_table("shop")?.write("closed", "yes")?;
