@@ -67,7 +67,7 @@ skip_marked() {
 # Builds tests as this user, and runs them as root.
 tests_as_root() {
     local runner
-    runner="target.'cfg(unix)'.runner = '$([ "$(id -u)" = 0 ] && echo env || echo sudo)'"
+    runner="target.'cfg(unix)'.runner = '$([ "$(id -u)" = 0 ] && echo env || echo sudo --preserve-env=RAM_BOUND_MIB)'"
     cargo test --locked -q --config "$runner" "$@"
 }
 

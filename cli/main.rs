@@ -13,7 +13,6 @@ mod http;
 mod instances;
 mod process;
 mod settings;
-mod sizing;
 mod terminal;
 
 use std::process::ExitCode;

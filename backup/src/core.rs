@@ -378,10 +378,10 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// The state and the contents of a complete, closed replica. `None` if there is no such replica,
-    /// unless [`Self::can_lend`], or while `--replica-memory` has it loaded from the disk.
+    /// unless [`Self::can_lend`], or while the replica is loaded from the disk.
     ///
     /// The bytes pin their frame, and may outlive the backup. They are not checked against their
-    /// certificate. Reading an inherited replica may wait for the disk.
+    /// certificate.
     pub fn lend(
         &mut self,
         master: ServerId,
@@ -441,6 +441,13 @@ impl<S: FrameStore> Backup<S> {
     pub fn set_disk_options(&mut self, options: DiskOptions) {
         if let Some(disk) = self.disk_mut() {
             disk.set_options(options);
+        }
+    }
+
+    /// Sets how much RAM the whole process holds that is not a file's. Replicas leave RAM to make room for it.
+    pub fn set_anonymous_ram(&mut self, bytes: u64) {
+        if let Some(disk) = self.disk_mut() {
+            disk.set_anonymous_ram(bytes);
         }
     }
 

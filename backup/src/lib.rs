@@ -32,7 +32,7 @@ mod store;
 
 pub use crate::core::Backup;
 pub use answer::KINDS;
-pub use disk::DiskOptions;
+pub use disk::{DiskOptions, REVIEW_INTERVAL, Review, ServerRam};
 pub use frames::{Certified, FrameId, Frames, FramesError, InheritedFrames, ReplicaIdentity};
 pub use held::BackupConnection;
 pub use layout::Geometry;

@@ -54,4 +54,8 @@ planted::mutants! {
     VOUCH_FOR_ANY_DIRECTORY = "vouch-for-any-directory",
     /// Backup: says so before a sync has shown that its disk still works.
     VOUCH_WITHOUT_A_SYNC = "vouch-without-a-sync",
+    /// Backup: does not load a lent replica again whose pages the kernel has taken.
+    TRUST_LENT_PAGES = "trust-lent-pages",
+    /// Backup: takes any number of replicas after its disk has failed, although they cannot leave RAM.
+    FAILED_DISK_TAKES_ALL_RAM = "failed-disk-takes-all-ram",
 }

@@ -42,13 +42,14 @@ impl<S: FrameStore> FrameStorage<S> {
 
     /// Takes a frame for a new replica, if more than `kept` are free.
     pub(crate) fn take(&mut self, identity: &ReplicaIdentity, kept: usize) -> Option<FrameId> {
-        if self.frames.free_count() <= kept {
+        if self.frames.free_count() <= kept || self.disk.as_deref().is_some_and(Disk::is_out_of_ram)
+        {
             return None;
         }
         let frame = self.frames.take()?;
         if let Some(disk) = &mut self.disk {
             self.frames.stamp(frame, identity);
-            disk.mark_resident(frame);
+            disk.taken(frame);
         }
         Some(frame)
     }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use ramkeep_backup::{
-    Area, Backup, BackupConnection, DiskOptions, FrameStore, Frames, MemoryStore,
+    Area, Backup, BackupConnection, DiskOptions, FrameStore, Frames, MemoryStore, REVIEW_INTERVAL,
+    ServerRam,
 };
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::disk::{DiskLimit, DiskState, SyncMark};
@@ -261,6 +262,10 @@ fn a_freed_copy_that_returns_does_not_displace_its_equal() {
 planted::caught! {
     ramkeep_backup::mutants::EVICT_LENT_FRAME =>
         lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room,
+    ramkeep_backup::mutants::TRUST_LENT_PAGES =>
+        a_lent_replica_that_the_kernel_has_dropped_is_loaded_again,
+    ramkeep_backup::mutants::FAILED_DISK_TAKES_ALL_RAM =>
+        after_a_failed_sync_new_replicas_take_only_the_ram_beyond_the_bound,
     ramkeep_backup::mutants::INHERIT_IN_FRAME_ORDER =>
         a_freed_copy_that_returns_does_not_displace_its_equal,
     ramkeep_backup::mutants::FORGET_FAILED_SYNC =>
@@ -456,6 +461,90 @@ fn lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room() {
     assert_eq!(needed(&[first, second, third]), Some(16 * u64::from(SIZE)));
     drop((loan, later));
     assert_eq!(resident_after(&mut machine, 5), 0);
+}
+
+const RAM: u64 = 1 << 30;
+
+impl Machine {
+    /// A backup in a server with plenty of RAM, and with so many closed and synced replicas.
+    fn with_replicas(count: u64) -> Self {
+        let ram = Some(ServerRam { total: RAM, beyond_bound: 3 * u64::from(SIZE) });
+        let mut machine = Self::new(DiskOptions { ram, ..every(SECOND) });
+        (1..=count).for_each(|id| assert_eq!(machine.store(id), ReplicateStatus::Done));
+        machine.sync();
+        machine
+    }
+
+    fn store(&mut self, id: u64) -> ReplicateStatus {
+        self.send(Segment::new(MASTER, id).grow(100), 0, OPEN | CLOSE).status
+    }
+
+    /// The frames in RAM, once all have left it that should.
+    fn resident(&mut self) -> u64 {
+        self.now = self.now + 10 * SECOND;
+        while self.backup.poll_evict(self.now).is_some() {}
+        check(&self.backup);
+        self.backup.disk_report(self.now).resident / u64::from(SIZE)
+    }
+
+    /// Runs so many steps of the review, and returns how many replicas were loaded in each.
+    fn review(&mut self, steps: usize, is_in_ram: bool) -> Vec<usize> {
+        let step = |_| {
+            self.now = self.now + REVIEW_INTERVAL;
+            while let Some(review) = self.backup.poll_review(self.now) {
+                self.backup.handle_reviewed(self.now, review, is_in_ram);
+            }
+            let loads = Vec::from_iter(std::iter::from_fn(|| self.backup.poll_load()));
+            loads.iter().for_each(|frame| self.backup.handle_loaded(self.now, *frame, true));
+            check(&self.backup);
+            loads.len()
+        };
+        (0..steps).map(step).collect()
+    }
+}
+
+#[test]
+fn replicas_leave_ram_only_when_the_server_needs_it_and_the_lent_and_the_latest_stay() {
+    let mut machine = Machine::with_replicas(30);
+    let loans = [1, 2].map(|id| machine.backup.lend(MASTER, SegmentId(id)).unwrap());
+    assert_eq!(machine.resident(), 30);
+
+    let room_for = |frames: u64| RAM - RAM / 16 - (32 << 20) - frames * u64::from(SIZE);
+    machine.backup.set_anonymous_ram(room_for(20));
+    assert_eq!(machine.resident(), 20);
+    machine.backup.set_anonymous_ram(RAM);
+    assert_eq!(machine.resident(), loans.len() as u64 + 12);
+    let is_in_ram =
+        [1, 3, 18, 19, 30].map(|id| machine.backup.lend(MASTER, SegmentId(id)).is_some());
+    assert_eq!(is_in_ram, [true, false, false, true, true]);
+    assert_eq!(machine.backup.memory_needed_to_lend(MASTER, (1..=30).map(SegmentId)), None);
+}
+
+#[test]
+fn a_lent_replica_that_the_kernel_has_dropped_is_loaded_again() {
+    let mut machine = Machine::with_replicas(5);
+    let loans = [1, 2].map(|id| machine.backup.lend(MASTER, SegmentId(id)).unwrap());
+    assert_eq!(machine.review(5, true), [0; 5]);
+    assert_eq!(machine.review(5, false), [0, 0, 0, 1, 1]);
+    assert_eq!(machine.resident(), 2);
+
+    // A restart leaves the replicas in the page cache.
+    drop(loans);
+    let mut machine = machine.restart();
+    machine.sync();
+    machine.review(5, true);
+    assert_eq!(machine.resident(), 5);
+}
+
+#[test]
+fn after_a_failed_sync_new_replicas_take_only_the_ram_beyond_the_bound() {
+    let mut machine = Machine::with_replicas(5);
+    machine.store(6);
+    assert!(machine.begin());
+    machine.backup.store_mut().fail_sync();
+    machine.backup.finish_sync(machine.now, Err("Input/output error".to_owned()));
+    let is_stored = [7, 8, 9, 10].map(|id| machine.store(id) == ReplicateStatus::Done);
+    assert_eq!(is_stored, [true, true, true, false]);
 }
 
 /// The last release reads only the certificate slots, and rewrites only those.

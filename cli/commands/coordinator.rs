@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
 use ramkeep_cluster::{Announcement, ClusterEvent, ProcessRole};
 use ramkeep_command_runtime::runtime::block_on;
+use ramkeep_command_runtime::sizing::{RamSupply, coordinator_bound};
 use ramkeep_command_runtime::{
     ClusterSettingArgs, CredentialArgs, Failure, FailureKind, Printer, Size, StopSignals, machine,
     units,
@@ -16,7 +17,7 @@ use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::{Address, StopRequests};
 use ramkeep_wire::coordinator::Settings;
-use ramkeep_wire::ram::coordinator_bound;
+use ramkeep_wire::limits::MIN_SEGMENT_SIZE;
 use ramkeep_wire::stop::StopTerms;
 use ramkeep_wire::{Party, PeerId};
 use rustix::process::Signal;
@@ -30,7 +31,6 @@ use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::{self, addresses, data_watch};
 use crate::settings::cluster;
-use crate::sizing::claims::{self, Claimant};
 
 /// `coordinator`: run one, or replace one.
 #[derive(Clone, Debug, Args)]
@@ -94,10 +94,10 @@ struct RunArgs {
     new_cluster: bool,
     #[command(flatten)]
     cluster: ClusterSettingArgs,
-    /// Size of a segment, the unit of cleaning and replication. 2MiB suits masters with up to 1GiB
-    /// of memory, 8MiB those with 4GiB or more
-    #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
-    segment_size: u32,
+    /// Size of a segment, the unit of cleaning and replication: 2MiB, 4MiB or 8MiB [default: what
+    /// suits a server on this machine or in this cgroup; 2MiB if only this machine can connect]
+    #[arg(long, value_parser = units::segment_size)]
+    segment_size: Option<u32>,
     /// How often servers report
     #[arg(long, default_value = "100ms", value_parser = units::duration)]
     heartbeat: Duration,
@@ -174,8 +174,21 @@ impl RunArgs {
             backup_wait_us: micros("backup-wait", self.cluster.backup_wait)?,
             heartbeat_us: micros("heartbeat", self.heartbeat)?,
             suspect_us: micros("suspect-after", self.cluster.suspicion.suspect_after)?,
-            segment_size: self.segment_size,
+            segment_size: self.segment_size.map_or_else(|| self.default_segment_size(), Ok)?,
         })
+    }
+
+    /// Servers usually have machines like the coordinators'. But if only this machine can connect, several servers
+    /// share it.
+    fn default_segment_size(&self) -> Result<u32, Failure> {
+        let is_local = |listen: &Address| match addresses::to_bind(listen) {
+            Address::Unix(_) => true,
+            tcp @ Address::Tcp { .. } => tcp.as_ip().is_some_and(|at| at.ip().is_loopback()),
+        };
+        if self.listen.as_ref().is_none_or(is_local) {
+            return Ok(MIN_SEGMENT_SIZE as u32);
+        }
+        Ok(RamSupply::read()?.segment_size())
     }
 }
 
@@ -211,7 +224,6 @@ impl RunArgs {
         let identity = credentials.watched_identity()?;
         let bound = Size(coordinator_bound(identity.has_tls()));
         process::report_machine(1, bound);
-        let _claim = claims::claim(Claimant::Coordinator, bound.0, 0, data);
         // A parent warns for all its children.
         if self.parent.is_none() {
             machine::check_memory(bound, "provide more RAM");
@@ -266,8 +278,13 @@ impl RunArgs {
             );
         }
         let requested = config.settings.clone();
+        let given_size = self.segment_size;
         let stored = running.settings();
-        tokio::spawn(async move { cluster::warn_of_ignored(&requested, stored.wait().await) });
+        tokio::spawn(async move {
+            let stored = stored.wait().await;
+            let segment_size = given_size.unwrap_or(stored.segment_size);
+            cluster::warn_of_ignored(&Settings { segment_size, ..requested }, stored);
+        });
         let http = http.map(|port| serve_http(port, &running, config, credentials));
         let announcement = Announcement {
             http: http.transpose()?,

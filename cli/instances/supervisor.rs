@@ -19,6 +19,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ramkeep_command_runtime::sizing::Budget;
 use ramkeep_command_runtime::{Failure, StopSignal, StopSignals};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -28,7 +29,6 @@ use tokio::sync::watch;
 use super::Instance;
 use crate::process;
 use crate::process::systemd::{self, ChildNews};
-use crate::sizing::Budget;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failed start. It is longer, because each try logs the same error until an operator acts.

@@ -10,11 +10,15 @@
 //! 3. After a failed sync the disk's contents are unknown, so nothing more counts as synced.
 //! 4. A killed process may have left its checkpoints in the page cache only. So a replica from this
 //!    boot counts as synced only when this process has synced it (rule `sync-before-freeing`).
+//! 5. After a failed sync, the kernel may be unable to take back the pages of new replicas. So those replicas take
+//!    no more than the RAM that is beyond the server's bound.
 
 mod batches;
 mod pace;
 mod residency;
+mod review;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ramkeep_rpc::Wake;
@@ -28,10 +32,12 @@ use crate::layout::{CertificateSlot, Geometry};
 use crate::replica::ReplicaName;
 use crate::store::FrameStore;
 use batches::{Batches, FrameState};
-pub use pace::DiskOptions;
 use pace::Pace;
+pub use pace::{DiskOptions, ServerRam};
 pub(crate) use residency::FrameLocation;
 use residency::Residency;
+use review::Sweep;
+pub use review::{REVIEW_INTERVAL, Review};
 
 /// A sync starts after the maximum lag divided by this, which leaves time for two syncs.
 const SYNC_DELAY_DIVISOR: u32 = 4;
@@ -48,12 +54,20 @@ const UNLENT_DIVISOR: usize = 8;
 /// The length of a log under heavy overwrites, in percent of that at rest.
 const OVERWRITTEN_PERCENT: usize = 250;
 
+/// The RAM that is neither anonymous nor a replica's: the program's code, and `1 / KERNEL_RAM_DIVISOR` of the server's
+/// RAM for page tables, sockets, rings and the bookkeeping of the page cache.
+const CODE_RAM: u64 = 32 << 20;
+const KERNEL_RAM_DIVISOR: u64 = 16;
+
 /// Sync and residency state of a backup's disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     batches: Batches,
     pace: Pace,
     pub(crate) residency: Residency,
+    sweep: Sweep,
+    /// The frames in use that were taken after the disk failed (invariant 5).
+    unsyncable: BTreeSet<FrameId>,
     segment_size: u64,
     /// When the open batch should be closed; `None` while it is empty.
     due: Option<Micros>,
@@ -79,6 +93,8 @@ impl Disk {
             batches: Batches::new(frames),
             pace: Pace::new(DiskOptions::default()),
             residency: Residency::new(frames),
+            sweep: Sweep::default(),
+            unsyncable: BTreeSet::new(),
             segment_size: geometry.segment_size().into(),
             due: None,
             syncing: None,
@@ -95,8 +111,35 @@ impl Disk {
 
     pub(crate) fn set_options(&mut self, options: DiskOptions) {
         self.pace = Pace::new(options);
-        let frames = |bytes: u64| usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
-        self.residency.max_resident = options.replica_memory.map(frames);
+        self.residency.max_resident = options.replica_memory.map(|bytes| self.frames_in(bytes));
+        self.set_anonymous_ram(0);
+    }
+
+    fn frames_in(&self, bytes: u64) -> usize {
+        usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX)
+    }
+
+    /// Leaves the replicas the RAM that the server's log, indexes and buffers do not take at present.
+    pub(crate) fn set_anonymous_ram(&mut self, bytes: u64) {
+        self.residency.room = self.pace.options.ram.map(|ram| {
+            let taken = bytes + CODE_RAM + ram.total / KERNEL_RAM_DIVISOR;
+            self.frames_in(ram.total.saturating_sub(taken))
+        });
+    }
+
+    /// Whether a further replica would break invariant 5.
+    pub(crate) fn is_out_of_ram(&self) -> bool {
+        planted::hook!(FAILED_DISK_TAKES_ALL_RAM => return false);
+        let is_full = |ram: ServerRam| self.unsyncable.len() >= self.frames_in(ram.beyond_bound);
+        self.has_failed() && self.pace.options.ram.is_some_and(is_full)
+    }
+
+    /// Records that a new replica has taken this frame.
+    pub(crate) fn taken(&mut self, frame: FrameId) {
+        if self.has_failed() {
+            self.unsyncable.insert(frame);
+        }
+        self.mark_resident(frame);
     }
 
     /// Sets the version of the server list that later checkpoints record.
@@ -352,6 +395,7 @@ impl Disk {
     /// Forgets a frame's replica. Returns whether the frame is in RAM.
     pub(crate) fn freed(&mut self, frame: FrameId) -> bool {
         self.batches.freed(frame);
+        self.unsyncable.remove(&frame);
         self.residency.freed(frame);
         self.residency.is_resident(frame)
     }

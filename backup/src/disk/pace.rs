@@ -20,8 +20,8 @@
 //! Each acknowledgement carries the state of the backup's disk:
 //!
 //! - **Late:** the disk may miss `--sync-every`. Writes wait if all backups of the head are late.
-//! - **At its budget:** the unwritten bytes take half of `--battery` or `--replica-memory`. Masters
-//!   send it no more.
+//! - **At its budget:** the unwritten bytes take half of `--battery` or `--replica-memory`, or a
+//!   sixteenth of `--ram`. Masters send it no more.
 //! - **Slow:** it is 3 s behind the settings. Masters wait for it only if no other disk has the
 //!   segment.
 //! - **Failed:** masters relocate their replicas.
@@ -30,8 +30,7 @@
 //! end.
 //!
 //! # Limits
-//! - If the file system refuses writes, the disk counts as failed, and the backup ignores
-//!   `--replica-memory`.
+//! - If the file system refuses writes, the disk counts as failed, and no replica leaves RAM.
 //! - Each open replica can exceed a budget by 2.5 MiB. Fetched replicas, and a disk that suddenly
 //!   slows, can exceed it too. A slow or failed disk keeps no budget, so its segments survive only
 //!   on other backups.
@@ -55,6 +54,19 @@ const SLOW_AFTER: Duration = Duration::from_secs(3);
 /// How long `status` names a limit after it was last reached.
 const LIMIT_REPORT_WINDOW: Duration = Duration::from_secs(5);
 
+/// Twice the unwritten bytes stay below `1 / DIRTY_RAM_DIVISOR` of the server's RAM. A cgroup of version 2 stalls a
+/// thread that writes once about 15 % of its page cache is dirty, and the page cache is about half of that RAM.
+const DIRTY_RAM_DIVISOR: u64 = 8;
+
+/// The RAM of the server that a backup is a part of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerRam {
+    /// All that the server may take.
+    pub total: u64,
+    /// The part of `total` that no load takes from the replicas.
+    pub beyond_bound: u64,
+}
+
 /// How a backup uses the disk under its frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
@@ -62,8 +74,10 @@ pub struct DiskOptions {
     pub sync_every: Duration,
     /// The time that is left to seal when the power fails.
     pub battery: Duration,
-    /// The bytes of frames that stay in RAM; `None` for all.
+    /// `--replica-memory`: the most bytes of frames in RAM. With it, only lent replicas stay there for long.
     pub replica_memory: Option<u64>,
+    /// With this, replicas leave RAM when the server needs it. Without it, the kernel chooses them.
+    pub ram: Option<ServerRam>,
 }
 
 impl Default for DiskOptions {
@@ -72,6 +86,7 @@ impl Default for DiskOptions {
             sync_every: Duration::from_secs(1),
             battery: Duration::from_secs(120),
             replica_memory: None,
+            ram: None,
         }
     }
 }
@@ -163,10 +178,9 @@ impl Pace {
         if outlasts_battery {
             return Some(DiskLimit::Battery);
         }
-        if options
-            .replica_memory
-            .is_some_and(|memory| bytes > memory.saturating_sub(self.lent_bytes))
-        {
+        let unlent = options.replica_memory.map(|memory| memory.saturating_sub(self.lent_bytes));
+        let dirty = options.ram.map(|ram| ram.total / DIRTY_RAM_DIVISOR);
+        if unlent.or(dirty).is_some_and(|most| bytes > most) {
             return Some(DiskLimit::ReplicaMemory);
         }
         // A sync begins after a quarter of the interval, so the age gets a smaller margin.

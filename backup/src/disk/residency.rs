@@ -2,8 +2,8 @@
 //! load, and the fetch is retried.
 //!
 //! # Invariants
-//! 1. Only immutable, synced replicas are evicted, in FIFO order: after [`EVICTION_DELAY`], or at once while
-//!    too many frames are in RAM. A replica that is lent to a standby stays.
+//! 1. Only immutable, synced replicas are evicted, in FIFO order, while too many frames are in RAM. With
+//!    `--replica-memory`, they are also evicted after [`EVICTION_DELAY`]. A replica that is lent to a standby stays.
 //! 2. A loaded replica stays until its last byte was fetched, or no fetch came for
 //!    [`FETCH_RETENTION`].
 //! 3. Loading and evicting change no byte. So either may still run when the frame is reused.
@@ -17,9 +17,12 @@ use crate::frames::FrameId;
 
 /// How long a replica stays in RAM for the next part of a fetch.
 const FETCH_RETENTION: Duration = Duration::from_secs(1);
-/// How long a synced replica stays in RAM if there is room. A standby borrows it within this time. Under
+/// How long a synced replica stays within `--replica-memory`. A standby borrows it within this time. Under
 /// overwrites its frame is often free again by then, and the next replica needs no new pages.
 const EVICTION_DELAY: Duration = Duration::from_secs(3);
+/// The latest synced replicas stay even if the server has no room for them. A standby is about to borrow some of
+/// them, and would have to read those from the disk again.
+const RECENT_FRAMES: usize = 12;
 /// The interval between two searches for loans that have ended.
 const LOAN_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,14 +45,16 @@ pub(crate) struct Residency {
     locations: Vec<FrameLocation>,
     /// Number of resident frames, including free ones.
     pub(super) count: usize,
-    /// Maximum number of resident frames, if limited.
+    /// The frames that fit into `--replica-memory`.
     pub(crate) max_resident: Option<usize>,
+    /// The frames that fit into the RAM which the rest of the server leaves at present.
+    pub(super) room: Option<usize>,
     /// The eviction queue, keyed by position. Each frame is due at its time.
     evictable: BTreeMap<u64, (FrameId, Micros)>,
     /// Each frame's position in `evictable`.
     queue_positions: BTreeMap<FrameId, u64>,
     wanted: VecDeque<FrameId>,
-    /// The frames that were lent, and are in no queue. Only with a limit.
+    /// The frames that were lent, and do not wait for eviction.
     lent: BTreeSet<FrameId>,
     next_loan_review: Micros,
 }
@@ -60,6 +65,7 @@ impl Residency {
             locations: vec![FrameLocation::Disk; frames],
             count: 0,
             max_resident: None,
+            room: None,
             evictable: BTreeMap::new(),
             queue_positions: BTreeMap::new(),
             wanted: VecDeque::new(),
@@ -90,8 +96,7 @@ impl Residency {
 
     /// Queues a frame for eviction. Its replica must be immutable and synced.
     pub(super) fn mark_evictable(&mut self, now: Micros, frame: FrameId) {
-        if self.max_resident.is_some()
-            && self.is_resident(frame)
+        if self.is_resident(frame)
             && !self.queue_positions.contains_key(&frame)
             && !self.lent.contains(&frame)
         {
@@ -110,7 +115,6 @@ impl Residency {
     /// Keeps a frame in RAM for a loan. If it is not there, queues a load and returns false.
     pub(super) fn keep_for_loan(&mut self, frame: FrameId) -> bool {
         match self.locations[frame.index()] {
-            _ if self.max_resident.is_none() => true,
             FrameLocation::Memory(_) => {
                 planted::hook!(EVICT_LENT_FRAME => return true);
                 self.remove_evictable(frame);
@@ -124,6 +128,30 @@ impl Residency {
             }
             FrameLocation::Loading | FrameLocation::Unreadable => false,
         }
+    }
+
+    /// Corrects the location of an immutable, synced replica by what the kernel has in RAM. Returns whether that
+    /// has queued a load.
+    pub(super) fn correct(&mut self, now: Micros, frame: FrameId, is_in_ram: bool) -> bool {
+        match (self.locations[frame.index()], is_in_ram) {
+            (FrameLocation::Loading, _) | (FrameLocation::Memory(_), true) => {}
+            (FrameLocation::Disk | FrameLocation::Unreadable, true) => {
+                self.mark_resident(frame);
+                self.mark_evictable(now, frame);
+            }
+            (_, false) if self.lent.contains(&frame) => {
+                planted::hook!(TRUST_LENT_PAGES => return false);
+                self.wanted.push_back(frame);
+                self.set(frame, FrameLocation::Loading);
+                return true;
+            }
+            (FrameLocation::Memory(_), false) => {
+                self.remove_evictable(frame);
+                self.set(frame, FrameLocation::Disk);
+            }
+            (FrameLocation::Disk | FrameLocation::Unreadable, false) => {}
+        }
+        false
     }
 
     pub(crate) fn lent(&self) -> &BTreeSet<FrameId> {
@@ -190,18 +218,21 @@ impl Residency {
 
     /// Whether too many frames are resident, and some are evictable.
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.max_resident.is_some_and(|max_resident| self.count > max_resident)
-            && !self.evictable.is_empty()
+        let exceeds = |limit: Option<usize>| limit.is_some_and(|limit| self.count > limit);
+        (exceeds(self.max_resident) && !self.evictable.is_empty())
+            || (exceeds(self.room) && self.evictable.len() > RECENT_FRAMES)
     }
 
     /// Whether a frame will be evicted in time, or when its loan has ended.
     pub(crate) fn has_evictions(&self) -> bool {
-        !(self.evictable.is_empty() && self.lent.is_empty())
+        let is_timed = self.max_resident.is_some();
+        (is_timed && !(self.evictable.is_empty() && self.lent.is_empty())) || self.is_over_limit()
     }
 
     pub(super) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
         let is_urgent = self.is_over_limit();
-        let due = self.evictable.values().take_while(|(_, due)| is_urgent || *due <= now);
+        let is_due = |due: Micros| is_urgent || (self.max_resident.is_some() && due <= now);
+        let due = self.evictable.values().take_while(|(_, due)| is_due(*due));
         let is_unused = |frame: &FrameId| matches!(self.locations[frame.index()], FrameLocation::Memory(until) if until <= now);
         let frame = due.map(|(frame, _)| *frame).find(is_unused)?;
         self.remove_evictable(frame);
@@ -213,11 +244,9 @@ impl Residency {
         let resident = self.locations.iter().filter(|at| matches!(at, FrameLocation::Memory(_)));
         assert_eq!(self.count, resident.count(), "resident frames are counted");
         assert_eq!(self.evictable.len(), self.queue_positions.len(), "a frame is queued once");
-        for frame in self.evictable.values().map(|(frame, _)| frame).chain(&self.lent) {
-            assert!(
-                self.is_resident(*frame),
-                "only a resident frame is lent or waits for eviction"
-            );
+        for (frame, _) in self.evictable.values() {
+            assert!(self.is_resident(*frame), "only a resident frame waits for eviction");
+            assert!(!self.lent.contains(frame), "a lent frame stays");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The two threads that wait for the disk, so that no worker does. One syncs the frames. The other
-//! reads replicas into RAM, and drops them from it.
+//! reads replicas into RAM, drops them from it, and looks which ones the kernel has dropped.
 
 use std::io;
 use std::ops::Range;
@@ -14,13 +14,10 @@ use ramkeep_memory::SharedFile;
 use ramkeep_rpc::{Wake, clock};
 
 use crate::core::Backup;
-use crate::disk::Disk;
+use crate::disk::{Disk, REVIEW_INTERVAL};
 use crate::frames::FrameId;
 use crate::layout::{Geometry, HEADER};
 use crate::mapped::MappedStore;
-
-/// Interval between eviction checks while replicas are in RAM that may leave it.
-const EVICT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The threads. Dropping this joins them.
 #[derive(Debug)]
@@ -137,8 +134,19 @@ impl DiskWork {
                 tracing::error!(%error, "a replica cannot be read from the disk of --data");
             }
             self.core.lock().handle_loaded(clock::now(), frame, read.is_ok());
+        } else if let Some(review) = core.poll_review(clock::now()) {
+            drop(core);
+            let start = self.contents(review.frame).start;
+            // The next sweep asks again if the kernel cannot tell.
+            if let Ok(is_in_ram) = self.file.is_resident(start..start + review.length as usize) {
+                self.core.lock().handle_reviewed(clock::now(), review, is_in_ram);
+            }
         } else {
-            return if core.evicts_soon() { EVICT_INTERVAL } else { Duration::MAX };
+            drop(core);
+            if let Some(bytes) = anonymous_ram() {
+                self.core.lock().set_anonymous_ram(bytes);
+            }
+            return REVIEW_INTERVAL;
         }
         Duration::ZERO
     }
@@ -149,6 +157,13 @@ impl DiskWork {
         let start = self.geometry.frame_at(frame.0);
         start + HEADER..start + self.geometry.frame_len()
     }
+}
+
+/// The RAM of this process that is not a file's.
+fn anonymous_ram() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let (kibibytes, _) = status.split_once("RssAnon:")?.1.split_once("kB")?;
+    Some(kibibytes.trim().parse::<u64>().ok()? << 10)
 }
 
 impl Drop for DiskThreads {

@@ -237,6 +237,26 @@ impl SharedFile {
         Ok(())
     }
 
+    /// Whether all of `range` is in RAM. The kernel takes synced pages back when it needs them, and tells nobody.
+    ///
+    /// # Errors
+    /// If the kernel cannot tell at present.
+    ///
+    /// # Panics
+    /// If the range reaches past the file's end.
+    pub fn is_resident(&self, range: Range<usize>) -> io::Result<bool> {
+        assert!(range.end <= self.len());
+        let pages = pages::around(&range);
+        let mut states = vec![0_u8; pages.len() / pages::page_size()];
+        let at = self.inner.map.as_mut_ptr().wrapping_add(self.inner.within.start + pages.start);
+        // SAFETY: the call reads no byte of the mapping, and writes one byte for each page into `states`.
+        if unsafe { libc::mincore(at.cast(), pages.len(), states.as_mut_ptr()) } != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // Only the lowest bit is defined.
+        Ok(states.iter().all(|state| state & 1 == 1))
+    }
+
     /// Drops the synced pages of `range` from RAM. Contents stay. Only a hint.
     ///
     /// # Panics
@@ -518,18 +538,25 @@ impl Region {
 
     /// Gives the RAM under `range` back to the system. In tmpfs its contents become zeros, and need
     /// [`reserve`](Self::reserve) again. On a disk they stay, and so do the pages that are not
-    /// synced. Only a hint.
+    /// synced. A detached mapping loses what was written to it. Only a hint.
     ///
     /// # Panics
     /// If the range reaches past the region's end, or past the start of a loan.
     pub fn release(&mut self, range: Range<usize>) {
         self.check_writable(&range);
         let range = self.start + range.start..self.start + range.end;
+        let pages = pages::inside(&range);
+        if self.file.check_attached().is_err() {
+            let at = self.file.map.as_mut_ptr().wrapping_add(self.file.within.start + pages.start);
+            // SAFETY: the pages lie in the region, and no loan covers them. So `&mut self` is the only access
+            // to the bytes that change (invariants 2 and 3).
+            let _refused = unsafe { libc::madvise(at.cast(), pages.len(), libc::MADV_DONTNEED) };
+            return;
+        }
         if self.is_on_disk() {
             let inner = Arc::clone(&self.file);
             return SharedFile { inner }.evict(range);
         }
-        let pages = pages::inside(&range);
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let start = pages.start as u64;
         let len = pages.len() as u64;

@@ -61,7 +61,7 @@ pub enum DiskLimit {
     SyncEvery,
     /// `--battery`.
     Battery,
-    /// `--replica-memory`.
+    /// `--replica-memory`, or without that flag a part of `--ram`.
     ReplicaMemory,
 }
 

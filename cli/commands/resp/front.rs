@@ -10,6 +10,7 @@ use clap::Args;
 use parking_lot::Mutex;
 use ramkeep_client::Client;
 use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_command_runtime::sizing::RamSupply;
 use ramkeep_command_runtime::survey::access;
 use ramkeep_command_runtime::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals, machine,
@@ -93,22 +94,14 @@ pub(super) struct FrontArgs {
     parent: Option<i32>,
 }
 
-/// The largest `--work-memory` whose bound fits the limit of the front's own cgroup, or three quarters of a limit
-/// that it shares.
+/// The largest `--work-memory` whose bound fits the front's share of the RAM.
 fn default_work_memory() -> u64 {
-    let within = |ram: u64| {
-        let rest = (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM);
-        rest / BUDGETS_IN_BOUND * TCP_BUDGET_DIVISOR as u64
-    };
-    let cgroup = machine::binding_cgroups().first().copied();
-    let size = match cgroup {
-        Some(limit) if limit.is_own => within(limit.size.0),
-        _ => {
-            let shared = cgroup.map(|limit| limit.size).or_else(machine::installed);
-            shared.map_or(u64::MAX, |ram| within(ram.0 / 4 * 3)).min(WORK_MEMORY_WITHOUT_LIMIT)
-        }
-    };
-    size.max(MIN_WORK_MEMORY as u64)
+    let Ok(supply) = RamSupply::read() else { return WORK_MEMORY_WITHOUT_LIMIT };
+    let ram = supply.front_share();
+    let rest = (ram - ram / CONNECTIONS_DIVISOR).saturating_sub(FIXED_RAM);
+    let fitting = rest / BUDGETS_IN_BOUND * TCP_BUDGET_DIVISOR as u64;
+    let most = if supply.is_own() { u64::MAX } else { WORK_MEMORY_WITHOUT_LIMIT };
+    fitting.clamp(MIN_WORK_MEMORY as u64, most)
 }
 
 fn work_memory(text: &str) -> Result<Size, String> {

@@ -22,6 +22,7 @@ use ramkeep_backup::shell::{BackupService, OpenError, Stock, remove_unused_frame
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_command_runtime::StopSignal;
 use ramkeep_command_runtime::connect::{self, DEFAULT_COORDINATORS};
+use ramkeep_command_runtime::sizing::Budget;
 use ramkeep_command_runtime::{
     CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, SizeOrAuto, StopSignals,
     machine, runtime, units,
@@ -46,7 +47,6 @@ use crate::process::staying_stopped::{self, StayStoppedArgs};
 use crate::process::stopping::{self, StopCause};
 use crate::process::systemd::{self, ChildNews};
 use crate::process::{self, addresses, data_watch, growth, known_coordinators};
-use crate::sizing::Budget;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ServerArgs {

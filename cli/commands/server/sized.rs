@@ -3,7 +3,9 @@
 use ramkeep_backup::DiskOptions;
 use ramkeep_backup::layout::{Geometry, MAX_FRAMES};
 use ramkeep_backup::shell::geometry;
-use ramkeep_command_runtime::sizing::{FRAMES_PER_SEGMENT, ServerShape, ServerSizes};
+use ramkeep_command_runtime::sizing::{
+    Budget, FRAMES_PER_SEGMENT, ServerShape, ServerSizes, ShareClaim, SizeRequest,
+};
 use ramkeep_command_runtime::{Failure, Size, machine};
 use ramkeep_rpc::Address;
 use ramkeep_server::core::AssumedSettings;
@@ -11,18 +13,15 @@ use ramkeep_server::shell::ServerOptions;
 
 use super::ServerArgs;
 use crate::instances::directories::has_frames;
-use crate::sizing::claims::HeldName;
-use crate::sizing::{Budget, SizeRequest, record};
 
 impl ServerArgs {
-    /// Sizes these `servers` together. Decides their budget and claims its RAM, unless a parent has done so.
+    /// Sizes these `servers` together. Decides their budget and claims its share, unless a parent has done so.
     pub(super) fn size<'a>(
         &self,
         servers: &'a [Self],
-    ) -> Result<(Vec<SizedServer<'a>>, Budget, Option<HeldName>), Failure> {
+    ) -> Result<(Vec<SizedServer<'a>>, Budget, Option<ShareClaim>), Failure> {
         let shapes = servers.iter().map(|own| Ok((own.data.clone(), own.shape()?)));
         let request = SizeRequest {
-            data: &self.data,
             ram: self.ram,
             memory: self.memory,
             prefault: self.resources.prefault,
@@ -30,10 +29,10 @@ impl ServerArgs {
         };
         let (budget, claim) = match self.budget {
             Some(budget) => (budget, None),
-            None => Budget::decide(&request).map(|(budget, claim)| (budget, Some(claim)))?,
+            None => Budget::decide(&request)?,
         };
         let sized = servers.iter().zip(&request.servers).map(|(args, (data, shape))| {
-            let budget = budget.with_directory(data);
+            let budget = budget.with_directory(data, shape);
             budget.size(shape).map(|(shape, sizes)| SizedServer { args, sizes, shape, budget })
         });
         Ok((sized.collect::<Result<_, _>>()?, budget, claim))
@@ -78,7 +77,7 @@ impl SizedServer<'_> {
 
     /// Call this with the directory's lock.
     pub(super) fn record_size(&self) {
-        record::keep(&self.args.data, self.budget.record(&self.shape));
+        self.budget.record(&self.args.data, &self.shape);
     }
 
     pub(super) fn master_memory(&self) -> u64 {
@@ -126,6 +125,7 @@ impl SizedServer<'_> {
             sync_every: self.args.disk.sync_every,
             battery: self.args.disk.battery,
             replica_memory: self.sizes.replica_memory,
+            ram: self.budget.server_ram(&self.shape, &self.sizes),
         }
     }
 
@@ -162,10 +162,9 @@ pub(super) fn check_machine(args: &ServerArgs, servers: &[SizedServer<'_>]) {
     let bound = sum(|server| server.ram_bound().0);
     let frames = sum(|it| ServerShape { stored_frames: 0, ..it.shape }.frame_bytes(&it.sizes));
     // The folder of an instance may be a mount point.
-    let first = &servers[0];
-    let directory = machine::nearest_existing(&first.args.data);
+    let directory = machine::nearest_existing(&servers[0].args.data);
     tracing::info!("these settings take at most {}MiB of RAM", bound.0 >> 20);
-    machine::check_capacity(bound, frames, first.shape.frames_place(&first.sizes), directory);
+    machine::check_capacity(bound, frames, directory);
     if args.no_backup {
         args.disk.warn_of_no_effect("this server has --no-backup");
     } else {

@@ -26,8 +26,7 @@
 use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
 use ramkeep_wire::large::LargeObjects;
-use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
-use ramkeep_wire::ram::FREE_MARGIN_DIVISOR;
+use ramkeep_wire::ram::{FREE_MARGIN_DIVISOR, log_capacity};
 
 use crate::log::Log;
 
@@ -83,8 +82,7 @@ impl Account {
     /// The log's capacity for objects, given the index's size and a next object of `next` bytes.
     pub(crate) fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let segments = self.segments(log, index_bytes + self.kept);
-        let usable = segments.saturating_sub(OVERHEAD_SEGMENTS) * log.new_head_capacity(segments);
-        let usable = usable as u64 - usable as u64 / FREE_MARGIN_DIVISOR;
+        let usable = log_capacity(segments, log.new_head_capacity(segments));
         let MemoryNeed { large, small, .. } = &self.promised;
         usable.saturating_sub(log.usage.waste_with(segments, large, *small, next))
     }

@@ -9,6 +9,7 @@
 
 mod binary;
 pub mod blocking;
+mod cgroup;
 mod cluster;
 mod cpu;
 mod directory;
@@ -22,6 +23,7 @@ mod up;
 pub mod watch;
 
 pub use binary::{Binary, without_settings};
+pub use cgroup::Cgroup;
 pub use cluster::{Cluster, ClusterPlan};
 pub use cpu::cpu_time;
 pub use directory::ClusterDirectory;

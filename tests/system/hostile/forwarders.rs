@@ -91,7 +91,7 @@ fn a_forwarder_of_root_opens_no_port_of_a_process_with_credentials() {
         CommandOutput(command.stdin(File::open(&secret).unwrap()).output().unwrap()).json();
     }
     let (_coordinator, [coordinator, http]) =
-        home.start("coordinator --new-cluster --data journal --certificate c1");
+        home.start("coordinator --new-cluster --segment-size 2MiB --data journal --certificate c1");
     assert_eq!(status_of(&http, "/metrics"), 403);
     let start_front = |flags| home.start(&format!("resp --coordinators {coordinator} {flags}"));
 

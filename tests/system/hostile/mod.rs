@@ -2,7 +2,6 @@
 //! ask for much and read nothing. A process must refuse or close, keep its memory bounded, and
 //! serve the next peer.
 
-mod cgroup;
 mod forwarders;
 mod lying_coordinator;
 mod ram_bound;

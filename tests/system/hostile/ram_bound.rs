@@ -4,6 +4,7 @@
 
 mod derived;
 mod front;
+mod full;
 mod indexes;
 
 use std::io::Write;
@@ -13,18 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use ramkeep_backup::layout::Geometry;
-use ramkeep_client::Error;
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
-use ramkeep_cluster::Binary;
+use ramkeep_client::{Client, Error};
+use ramkeep_cluster::{Binary, Cgroup};
+use ramkeep_command_runtime::sizing::{ServerShape, coordinator_bound};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_VALUE};
-use ramkeep_wire::ram::{FramesPlace, ServerRam, coordinator_bound};
 use ramkeep_wire::{ClientId, Party, TableId};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::cgroup::Cgroup;
 use super::{enveloped, greedy, greeted};
 use crate::harness::{
     Apart, CommandOutput, Member, await_that, binary, is_gone, release_binary, spawn, suspend,
@@ -55,6 +54,7 @@ struct LimitedCluster {
     data: TempDir,
     binary: Binary,
     clients: u32,
+    has_tls: bool,
 }
 
 fn member_command(binary: &Binary, line: &str, directory: &Path) -> Command {
@@ -70,28 +70,99 @@ fn start_member(command: &mut Command) -> Apart {
 impl LimitedCluster {
     /// A cluster without servers, whose coordinator gets `flags`.
     fn start(flags: &[&str]) -> Self {
+        Self::start_with(flags, false)
+    }
+
+    fn start_with(flags: &[&str], has_tls: bool) -> Self {
         let is_optimised = chosen_memory().is_some();
-        let binary = if is_optimised { release_binary() } else { binary() };
+        let mut binary = if is_optimised { release_binary() } else { binary() };
         let clients = if is_optimised { CLIENTS } else { UNOPTIMISED_CLIENTS };
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let directory = data.path().join("coordinator");
-        let coordinator = start_member(
-            member_command(&binary, "coordinator --new-cluster", &directory).args(flags),
-        );
-        Self { servers: Vec::new(), coordinator, cgroups: Vec::new(), data, binary, clients }
+        let mut command = member_command(&binary, "coordinator --new-cluster", &directory);
+        if has_tls {
+            let servers = (0..SERVERS).map(|number| format!("server s{number}"));
+            for line in ["init", "coordinator c1", "operator olga"]
+                .map(String::from)
+                .into_iter()
+                .chain(servers)
+            {
+                let mut cert = binary.command();
+                cert.current_dir(&data).arg("cert").args(line.split(' '));
+                assert!(cert.output().unwrap().status.success(), "{line}");
+            }
+            command.args(["--encrypt", "--certificate"]).arg(data.path().join("c1"));
+            let operator = data.path().join("olga");
+            binary = binary
+                .with("RAMKEEP_ENCRYPT", "true")
+                .with("RAMKEEP_CERTIFICATE", operator.to_str().unwrap());
+        }
+        let coordinator = start_member(command.args(flags));
+        Self {
+            servers: Vec::new(),
+            coordinator,
+            cgroups: Vec::new(),
+            data,
+            binary,
+            clients,
+            has_tls,
+        }
+    }
+
+    /// The command of a server without any setting of size, in the cgroup with its number.
+    fn without_size(&self, number: usize, directory: &str) -> Command {
+        let line = format!("server --coordinators {}", self.coordinator.member.address);
+        let mut command = member_command(&self.binary, &line, &self.data.path().join(directory));
+        if self.has_tls {
+            command.arg("--certificate").arg(self.data.path().join(format!("s{number}")));
+        }
+        self.cgroups[number].run(&command)
+    }
+
+    fn start_without_size(&self, number: usize) -> Apart {
+        start_member(&mut self.without_size(number, &number.to_string()))
+    }
+
+    /// The `--memory` of each server, once the cluster is whole.
+    fn memories(&self) -> Vec<u64> {
+        let status = self.json(&format!("status --wait-whole --servers {}", self.servers.len()));
+        let servers = status["servers"].as_array().unwrap().iter();
+        servers.filter_map(|server| server["memory"]["limit"].as_u64()).collect()
+    }
+
+    fn client(&self) -> BlockingClient {
+        let mut builder = Client::builder().coordinators([&self.coordinator.member.address]);
+        if self.has_tls {
+            builder = builder.certificate(self.data.path().join("olga")).encrypt_everywhere(true);
+        }
+        BlockingClient::connect_with(builder.deadline(Duration::from_secs(60))).unwrap()
+    }
+
+    /// The processes that the system has killed for lack of memory.
+    fn kills(&self) -> u64 {
+        self.cgroups.iter().map(|cgroup| cgroup.kills().unwrap()).sum()
+    }
+
+    /// The standby of a master, once it is ready.
+    fn await_standby(&self, master: &Member) -> u64 {
+        let mut standby = None;
+        await_that("its standby is ready", || {
+            let status = self.json("status");
+            let mut standbys = status["standbys"].as_array().unwrap().iter();
+            let ready = standbys.find(|it| it["master"] == master.id && it["state"] == "ready");
+            standby = ready.and_then(|it| it["standby"].as_u64());
+            standby.is_some()
+        });
+        standby.unwrap()
     }
 
     /// Starts a server in a cgroup that allows just its bound.
     fn add_server(&mut self) {
         let address = &self.coordinator.member.address;
-        let line = format!(
-            "server --coordinators {address} --memory {} --replica-memory {}",
-            memory(),
-            replica_memory(memory())
-        );
+        let line = format!("server --coordinators {address} --memory {}", memory());
         let directory = self.data.path().join(self.servers.len().to_string());
         let command = member_command(&self.binary, &line, &directory);
-        let cgroup = self.cgroups.push_mut(Cgroup::new(server_bound()));
+        let cgroup = self.cgroups.push_mut(Cgroup::new(server_bound()).unwrap());
         self.servers.push(start_member(&mut cgroup.run(&command)));
     }
 
@@ -162,26 +233,17 @@ impl LimitedCluster {
             self.json(&format!("snapshot create {}", self.data.path().join("snapshot").display()));
         });
         let victim = self.owner_of("large");
-        await_that("its standby is ready", || {
-            let status = self.json("status");
-            let mut standbys = status["standbys"].as_array().unwrap().iter();
-            standbys.any(|it| it["master"] == victim.id && it["state"] == "ready")
-        });
+        self.await_standby(victim);
         victim.kill();
         await_that("it has taken over", || self.owner_of("large").id != victim.id);
         self.burst_beside_a_crowd(large);
     }
 }
 
-/// The bytes of a server's default frames, with their headers.
-fn default_frames(memory: u64, segment_size: u64) -> u64 {
-    let frames = 4 * memory / segment_size;
-    Geometry::new(frames as u32, segment_size as u32).unwrap().file_len() as u64
-}
-
-/// What a standby needs for a log of any length.
-fn replica_memory(memory: u64) -> u64 {
-    memory / 8 * 9 + 16 * MIB
+/// The bound of a server with `--memory` alone.
+fn bound_of(memory: u64, segment_size: u64, has_tls: bool) -> u64 {
+    let shape = ServerShape { replicas: None, has_tls, ..ServerShape::usual(segment_size) };
+    shape.bound(&shape.with_memory(memory))
 }
 
 /// The `--memory` that `RAM_BOUND_MIB` asks for.
@@ -196,17 +258,7 @@ fn memory() -> u64 {
 
 /// The bound of a server of a [`LimitedCluster`].
 fn server_bound() -> u64 {
-    let memory = memory();
-    let settings = ServerRam {
-        memory,
-        segment_size: 2 * MIB,
-        frames: default_frames(memory, 2 * MIB),
-        frames_place: FramesPlace::Disk(Some(replica_memory(memory))),
-        workers: 1,
-        listeners: 1,
-        has_tls: false,
-    };
-    settings.bound().next_multiple_of(MIB)
+    bound_of(memory(), 2 * MIB, false).next_multiple_of(MIB)
 }
 
 fn value_of(key: u64) -> Vec<u8> {
@@ -236,24 +288,10 @@ fn fill_up(table: &BlockingTable, value_of: impl Fn(u64) -> Vec<u8>) -> u64 {
 
 #[test]
 fn the_manual_and_the_manifests_have_the_bound() {
-    let bound = |memory: u64, segment_size: u64, frames_place, has_tls| {
-        let [memory, segment_size] = [memory * MIB, segment_size * MIB];
-        let frames = default_frames(memory, segment_size);
-        let settings = ServerRam {
-            memory,
-            segment_size,
-            frames,
-            frames_place,
-            workers: 1,
-            listeners: 1,
-            has_tls,
-        };
-        settings.bound().div_ceil(MIB)
-    };
     let manual = include_str!("../../../docs/sizing.md").replace(',', "");
     for (memory, segment_size) in [(64, 2), (256, 2), (1_024, 2), (16_384, 8)] {
         let [plain, tls] =
-            [false, true].map(|it| bound(memory, segment_size, FramesPlace::Disk(None), it));
+            [false, true].map(|it| bound_of(memory * MIB, segment_size * MIB, it).div_ceil(MIB));
         assert!(
             manual.contains(&format!("iB | {segment_size}MiB | {plain} | {tls} |")),
             "{plain} {tls}"
@@ -278,8 +316,7 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
 
     // Two tables fill the masters to about half.
     let keys = (memory() - 16 * MIB) * 7 / 8 / 8_000;
-    let client = BlockingClient::connect([&cluster.coordinator.member.address]).unwrap();
-    let client = client.with_deadline(Duration::from_secs(60));
+    let client = cluster.client();
     let kept = client.create_spread_table("kept").unwrap();
     fill(&kept, keys);
     let overwrites =
@@ -298,7 +335,7 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
         scope.spawn(|| {
             let mut peak = 0;
             while !is_over.load(Relaxed) {
-                peak = cgroups.iter().map(Cgroup::pinned).fold(peak, u64::max);
+                peak = cgroups.iter().map(|it| it.pinned().unwrap()).fold(peak, u64::max);
                 thread::sleep(Duration::from_millis(10));
             }
             println!("a server pinned {} MiB, and its bound is {} MiB", peak / MIB, bound / MIB);
@@ -306,7 +343,7 @@ fn no_burst_takes_a_server_beyond_its_bound_of_ram() {
         cluster.go_through_bursts(&overwrites, large.id());
     });
 
-    assert_eq!(Vec::from_iter(cluster.cgroups.iter().map(Cgroup::kills)), [0; SERVERS]);
+    assert_eq!(cluster.kills(), 0);
     let gone = cluster.servers.iter().filter(|server| is_gone(server.member.pid)).count();
     let status = cluster.json("status");
     let up = status["servers"].as_array().unwrap().iter().filter(|it| it["state"] == "up");
@@ -329,8 +366,7 @@ fn no_overwrites_take_a_full_server_beyond_its_bound_of_ram() {
     let overwrites =
         format!("--spread --keys {keys} --value-size 8000 --workload write --depth 64");
     cluster.bench(&format!("{overwrites} --seconds 1"));
-    let client = BlockingClient::connect([&cluster.coordinator.member.address]).unwrap();
-    let kept = client.with_deadline(Duration::from_secs(60)).create_spread_table("kept").unwrap();
+    let kept = cluster.client().create_spread_table("kept").unwrap();
     let kept_keys = fill_up(&kept, value_of) - BATCH;
     let status = cluster.json("status");
     let percent = |server: &Value| {
@@ -348,7 +384,7 @@ fn no_overwrites_take_a_full_server_beyond_its_bound_of_ram() {
     });
     cluster.bench(&format!("{} {LARGE_WRITES} --transport tcp", cluster.burst()));
 
-    assert_eq!(Vec::from_iter(cluster.cgroups.iter().map(Cgroup::kills)), [0; SERVERS]);
+    assert_eq!(cluster.kills(), 0);
     for key in 0..kept_keys {
         assert!(kept.read(key.to_string()).unwrap().unwrap().value[..] == value_of(key));
     }

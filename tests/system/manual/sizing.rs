@@ -1,7 +1,6 @@
 //! The figures of `docs/sizing.md` are those of the code, and describe a real master.
 
-use ramkeep_command_runtime::SizeOrAuto;
-use ramkeep_command_runtime::sizing::ServerShape;
+use ramkeep_command_runtime::sizing::{RamSupply, ServerShape};
 use ramkeep_wire::entry::object_len;
 use ramkeep_wire::limits::{self, segment_size_for};
 use ramkeep_wire::ram::usable_memory;
@@ -37,52 +36,35 @@ fn a_real_master_has_the_room_that_the_formulas_give() {
     assert!(error.abs() < segment_size_for(MEMORY).into(), "{error}");
 }
 
-/// A server with default settings, TLS and frames on a disk, as the page's tables assume.
-fn default_shape(segment_size: u64, replica_memory: Option<SizeOrAuto>) -> ServerShape {
-    ServerShape {
-        has_master: true,
-        has_backup: true,
-        segment_size,
-        replicas: Some(2),
-        frames: None,
-        stored_frames: 0,
-        replica_memory,
-        is_in_memory: false,
-        workers: 1,
-        listeners: 1,
-        has_tls: true,
+/// The data that so many servers with this RAM hold, if those that remain after a loss are 80 % full.
+fn data_text(ram: u64, segment_size: u64, servers: u32) -> String {
+    let usable = usable_memory(ServerShape::usual(segment_size).within(ram).memory, segment_size);
+    let data = 0.8 * f64::from(servers - 1) * usable as f64 / GIB as f64;
+    match data < 1.0 {
+        true => format!("{:.0} MiB", data * 1024.0),
+        false => format!("{data:.*} GiB", usize::from(data < 10.0)),
     }
 }
 
 #[test]
 fn the_table_of_ram_has_the_memory_that_servers_derive() {
+    let sizes = [(768, 2), (1_024, 2), (1_536, 2), (4_096, 2), (16_384, 4), (65_536, 8)];
+    let rows = sizes.map(|(ram, segment)| {
+        let memory = ServerShape::usual(segment << 20).within(ram << 20).memory >> 20;
+        format!("iB | {segment}MiB | {memory}MiB | {} |", data_text(ram << 20, segment << 20, 3))
+    });
     let text = page::read("sizing").replace(',', "");
-    for (ram, segment) in [(768, 2), (1_024, 2), (1_536, 2), (3_072, 2), (12_288, 4), (49_152, 8)] {
-        let memory = default_shape(segment << 20, None).within(ram << 20, None).memory;
-        let data = 0.8 * 2.0 * usable_memory(memory, segment << 20) as f64 / GIB as f64;
-        let data = match data < 1.0 {
-            true => format!("{:.0} MiB", data * 1024.0),
-            false => format!("{data:.*} GiB", usize::from(data < 10.0)),
-        };
-        let row = format!("iB | {segment}MiB | {}MiB | {data} |", memory >> 20);
-        assert!(text.contains(&row), "--ram {ram}MiB: {row}");
-    }
+    assert!(rows.iter().all(|row| text.contains(row)), "{rows:#?}");
 }
 
 #[test]
 fn the_table_of_machines_has_the_sizes_that_servers_derive() {
-    let rows =
-        [(4, 2), (8, 2), (16, 4), (32, 8), (64, 8), (256, 8)].map(|(ram, segment): (u64, u64)| {
-            let data = |(machines, replica_memory): (u32, _)| {
-                let shape = default_shape(segment << 20, replica_memory);
-                let usable =
-                    usable_memory(shape.within(ram * GIB / 4 * 3, None).memory, segment << 20);
-                let data = 0.8 * f64::from(machines - 1) * usable as f64 / GIB as f64;
-                format!("{data:.*} GiB", usize::from(data < 10.0))
-            };
-            let cells = [(3, None), (4, None), (10, None), (3, Some(SizeOrAuto::Auto))].map(data);
-            format!("| {ram} GiB | {segment}MiB | {} |\n", cells.join(" | "))
-        });
+    let rows = [4, 8, 16, 32, 64, 256].map(|ram| {
+        let machine = RamSupply::of_machine(ram * GIB);
+        let segment = u64::from(machine.segment_size());
+        let cells = [3, 4, 10].map(|servers| data_text(machine.server_share(), segment, servers));
+        format!("| {ram} GiB | {}MiB | {} |\n", segment >> 20, cells.join(" | "))
+    });
     assert!(page::read("sizing").contains(&rows.concat()), "\n{}", rows.concat());
 }
 

@@ -14,7 +14,7 @@ use crate::harness::{Apart, CommandOutput, await_that};
 use crate::support::shell_in;
 
 const COORDINATOR: &str =
-    "coordinator --new-cluster --replicas 0 --suspect-after 1m --data journal";
+    "coordinator --new-cluster --replicas 0 --segment-size 2MiB --suspect-after 1m --data journal";
 
 /// A directory in which shell lines run.
 struct Office(TempDir);

@@ -270,7 +270,7 @@ fn names_with_only_ipv6_are_named_as_the_cause_and_the_advice_forms_the_cluster(
                 "only IPv6 addresses, but --listen 0.0.0.0:{port} accepts only IPv4: use --listen [::]:{port}"
             )
         };
-        let coordinator = "coordinator --new-cluster --replicas 0 --data c --peers 1=six.test:7100";
+        let coordinator = "coordinator --new-cluster --replicas 0 --segment-size 2MiB --data c --peers 1=six.test:7100";
         let server = "server --memory 32MiB --data s --coordinators six.test:7100";
 
         // The name appears after the start, as that of a pod does.

@@ -72,14 +72,14 @@ impl Site {
 fn a_new_server_takes_the_settings_of_its_cluster_and_keeps_its_size() {
     let site = Site::start("--segment-size=4MiB --replicas=1");
     let memory = site.memory_with("--ram=2GiB");
-    assert!((600 * MIB..800 * MIB).contains(&memory), "{memory}");
+    assert!((800 * MIB..900 * MIB).contains(&memory), "{memory}");
     assert_eq!(site.frames(""), (2 * memory / (4 * MIB), 4 * MIB));
     let ids = site.status()["servers"].as_array().unwrap().iter().map(|it| it["id"].as_u64()).max();
     assert!(ids <= Some(Some(1)), "only the start with the right sizes has enlisted");
 
     assert_eq!(site.memory_with(""), memory);
     assert_eq!(site.memory_with("--prefault"), memory);
-    assert_eq!(site.memory_with("--ram=2GiB --memory=900MiB"), 900 * MIB);
+    assert_eq!(site.memory_with("--ram=2GiB --memory=1000MiB"), 1_000 * MIB);
 }
 
 #[test]
@@ -88,8 +88,26 @@ fn a_directory_without_a_record_keeps_the_memory_of_its_frames() {
     assert_eq!(site.memory_with("--memory=300MiB"), 300 * MIB);
     assert_eq!(site.memory_with(""), 300 * MIB);
     assert_eq!(site.frames(""), (600, 2 * MIB));
-    let all_copies = site.memory_with("--ram=2GiB");
-    assert!(site.memory_with("--replica-memory=auto") > all_copies * 5 / 4);
+}
+
+#[test]
+fn a_directory_of_release_0_1_7_keeps_its_size_until_it_gets_another_ram() {
+    let site = Site::start("");
+    // That release has derived this memory, its frames and this record from `--ram 2GiB`.
+    assert_eq!(site.memory_with("--memory=490MiB"), 490 * MIB);
+    let record = site.folder.path().join("frames/size");
+    let released = r#"{"ram":2147483648,"share_of":null,"replicas":2}"#;
+    std::fs::write(&record, released).unwrap();
+    for flags in ["", "--ram=2GiB"] {
+        assert_eq!(site.memory_with(flags), 490 * MIB);
+        assert_eq!(std::fs::read_to_string(&record).unwrap(), released);
+    }
+
+    let grown = site.memory_with("--ram=2047MiB");
+    assert!(grown > 850 * MIB, "{grown}");
+    // That release finds no record that it can read, and then takes the memory of the frames.
+    assert!(!std::fs::read_to_string(&record).unwrap().contains(r#""ram""#));
+    assert_eq!(site.frames(""), (4 * grown / (2 * MIB), 2 * MIB));
 }
 
 #[test]
@@ -119,9 +137,8 @@ fn frames_that_have_never_joined_bind_to_no_size() {
 
 #[test]
 fn a_killed_instance_starts_again_with_the_settings_that_it_has_learned() {
-    // That RAM is too little for the two replicas that a new server assumes with such segments.
     let site = Site::start("--segment-size=8MiB --replicas=1");
-    let line = site.server_line("--instances=2 --ram=1500MiB");
+    let line = site.server_line("--instances=2 --ram=1600MiB");
     let parent = Apart::start(&Vec::from_iter(line.split_whitespace()));
     parent.process.announcement().unwrap();
     parent.member.kill();
@@ -133,6 +150,6 @@ fn instances_share_the_ram_also_when_their_number_grows() {
     let site = Site::start("--segment-size=4MiB");
     let of_two = site.memory_with("--ram=4GiB --instances=2");
     assert_eq!(site.frames("instance-1").1, 4 * MIB);
-    assert!((400 * MIB..600 * MIB).contains(&of_two), "{of_two}");
+    assert!((750 * MIB..900 * MIB).contains(&of_two), "{of_two}");
     assert!(site.memory_with("--instances=3") < of_two * 2 / 3);
 }

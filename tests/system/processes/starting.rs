@@ -14,7 +14,8 @@ use crate::support::shell_in;
 
 const UP: &str = "up --json --coordinators 1 --poll never";
 const ALONE: &str = "--servers 1 --replicas 0 --memory 64MiB";
-const COORDINATOR: &str = "coordinator --json --new-cluster --replicas 0 --data c";
+const COORDINATOR: &str =
+    "coordinator --json --new-cluster --replicas 0 --segment-size 2MiB --data c";
 const SERVER: &str = "server --json --poll never --memory 64MiB";
 
 /// A directory in which shell lines run. In a line, `$R` is the program under test.

@@ -19,15 +19,6 @@ const SEAL_GRACE: Duration = Duration::from_secs(15);
 /// Minimum of `--replica-memory`, in segments. It covers open replicas and those being written.
 pub(crate) const MIN_REPLICA_SEGMENTS: u64 = 8;
 
-/// The bytes of `--replica-memory` for a server with this `--memory`. `auto` is what a standby needs for one log of
-/// that size. An eighth of a borrowed log, and the minimum, stay free for the replicas that are being written.
-pub(crate) fn replica_memory_bytes(setting: SizeOrAuto, memory: u64, segment_size: u64) -> u64 {
-    match setting {
-        SizeOrAuto::Auto => memory.saturating_add(memory / 8 + MIN_REPLICA_SEGMENTS * segment_size),
-        SizeOrAuto::Size(size) => size.0,
-    }
-}
-
 /// How a backup uses the disk under `--data`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct DiskArgs {
@@ -40,7 +31,7 @@ pub struct DiskArgs {
     #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = battery)]
     pub battery: Duration,
     /// RAM for each backup's replicas; beyond it, replicas that are on the disk leave RAM. auto: what a
-    /// standby needs [default: no limit]
+    /// standby needs [default: what the server leaves of its RAM]
     #[arg(long, value_name = "SIZE")]
     pub replica_memory: Option<SizeOrAuto>,
 }

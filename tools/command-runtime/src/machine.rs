@@ -4,10 +4,9 @@ use std::fs::read_to_string;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ramkeep_wire::ram::FramesPlace;
 use rustix::fs::{statfs, statvfs};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -20,6 +19,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The types of the file systems in memory, as `statfs` reports them: tmpfs and ramfs.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+/// The types of the file systems that write each changed block to a new place: btrfs, ZFS and bcachefs.
+const COPY_ON_WRITE: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
 
 /// Repeats `take` while its error `is_held`, for at most `RELEASE_TIMEOUT`. A killed process
 /// keeps its locks and ports until the kernel has freed its memory.
@@ -98,7 +99,7 @@ pub fn warn_if_in_memory(directory: &Path) -> bool {
 
 /// Warns if processes with this `bound` of RAM, and full frames in `directory`, would not fit. This is no
 /// error, because both take memory only when data and clients arrive.
-pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: &Path) {
+pub fn check_capacity(bound: Size, frames: Size, directory: &Path) {
     let room = statvfs(directory).map(|found| Size(found.f_blocks.saturating_mul(found.f_frsize)));
     // A file system without a limit reports no blocks.
     if let Some(room) = room.ok().filter(|room| room.0 > 0 && *room < frames) {
@@ -108,10 +109,16 @@ pub fn check_capacity(bound: Size, frames: Size, place: FramesPlace, directory: 
             directory.display()
         );
     }
-    let remedy = match place {
-        FramesPlace::Memory => "lower --ram or --memory, keep --data out of tmpfs",
-        FramesPlace::Disk(Some(_)) => "lower --ram, --memory or --replica-memory",
-        FramesPlace::Disk(None) => "lower --ram or --memory",
+    if statfs(directory).is_ok_and(|found| COPY_ON_WRITE.contains(&(found.f_type as u32))) {
+        tracing::warn!(
+            "the file system of {} needs free space for each overwrite, so the disk counts as failed when it is \
+             full: keep free space there, or put --data on ext4 or XFS",
+            directory.display()
+        );
+    }
+    let remedy = match is_in_memory(directory) {
+        true => "lower --ram or --memory, keep --data out of tmpfs",
+        false => "lower --ram or --memory",
     };
     check_memory(bound, &format!("{remedy}, or provide more RAM"));
 }
@@ -162,7 +169,7 @@ pub struct CgroupLimit {
     /// Whether the process is in this very cgroup, and not in one below it.
     pub is_own: bool,
     /// The words that go before the size in a message.
-    whose: &'static str,
+    pub(crate) whose: &'static str,
 }
 
 /// The files with the limits of a cgroup of version 2, each with its words. Above `memory.high` the kernel
@@ -174,6 +181,11 @@ const LIMITS_OF_VERSION_1: &[(&str, &str)] = &[("memory.limit_in_bytes", "the cg
 /// The memory limits of this process's cgroup and of those above it, in version 2 or 1.
 pub fn cgroup_limits() -> Vec<CgroupLimit> {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    limits_of(&groups, Path::new("/sys/fs/cgroup"))
+}
+
+/// The limits of the `groups`, in the form of `/proc/self/cgroup`. The process's own come first.
+fn limits_of(groups: &str, mounts: &Path) -> Vec<CgroupLimit> {
     let limits = groups.lines().filter_map(|line| {
         let (controller, group) = line.split_once(':')?.1.split_once(":/")?;
         let files = match controller {
@@ -181,20 +193,14 @@ pub fn cgroup_limits() -> Vec<CgroupLimit> {
             "memory" => LIMITS_OF_VERSION_1,
             _ => return None,
         };
-        let root = Path::new("/sys/fs/cgroup").join(controller);
-        let limit = |(depth, group)| lowest_limit(&root.join(group), files, depth == 0);
-        Some(Vec::from_iter(Path::new(group).ancestors().enumerate().filter_map(limit)))
+        let root = mounts.join(controller);
+        // A container that shares the host's cgroup namespace has the host's path, but only its own group is mounted,
+        // at the root. So the first group that exists is the process's own.
+        let visible = Path::new(group).ancestors().map(|it| root.join(it)).filter(|it| it.is_dir());
+        let limit = |(depth, group): (usize, PathBuf)| lowest_limit(&group, files, depth == 0);
+        Some(Vec::from_iter(visible.enumerate().filter_map(limit)))
     });
     limits.flatten().collect()
-}
-
-/// The limits of cgroups that are below the machine's memory, the lowest first.
-pub fn binding_cgroups() -> Vec<CgroupLimit> {
-    let installed = installed();
-    let mut limits = cgroup_limits();
-    limits.retain(|limit| installed.is_none_or(|installed| limit.size < installed));
-    limits.sort_by_key(|limit| limit.size);
-    limits
 }
 
 fn lowest_limit(group: &Path, files: &[(&str, &'static str)], is_own: bool) -> Option<CgroupLimit> {
@@ -205,4 +211,26 @@ fn lowest_limit(group: &Path, files: &[(&str, &'static str)], is_own: bool) -> O
         Some(CgroupLimit { inode, size, is_own, whose })
     });
     limits.min_by_key(|limit| limit.size)
+}
+
+#[cfg(test)]
+#[test]
+fn a_container_owns_its_limit_also_if_it_has_the_path_of_the_host() {
+    let mounts = tempfile::tempdir().unwrap();
+    let limit = |group: &str, file: &str, bytes: u64| {
+        std::fs::create_dir_all(mounts.path().join(group)).unwrap();
+        std::fs::write(mounts.path().join(group).join(file), format!("{bytes}\n")).unwrap();
+    };
+    let found = |groups: &str| {
+        let limits = limits_of(groups, mounts.path()).into_iter();
+        Vec::from_iter(limits.map(|limit| (limit.size.0, limit.is_own)))
+    };
+    limit("memory", "memory.limit_in_bytes", 1 << 30);
+    assert_eq!(found("5:cpu:/docker/3f9c\n4:memory:/docker/3f9c\n"), [(1 << 30, true)]);
+
+    limit("pod", "memory.max", 4 << 30);
+    limit("pod/server", "memory.high", 3 << 30);
+    limit("pod/other", "memory.min", 1 << 30);
+    assert_eq!(found("0::/pod/server\n"), [(3 << 30, true), (4 << 30, false)]);
+    assert_eq!(found("0::/pod/other\n"), [(4 << 30, false)]);
 }

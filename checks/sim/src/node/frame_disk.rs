@@ -13,6 +13,8 @@ use crate::context::Context;
 
 /// How often the loader looks for a replica to evict, while too many are in RAM.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a review finds that the kernel has taken pages of a replica.
+const RECLAIMED_PERCENT: u64 = 30;
 
 /// The delay of a healthy disk that flushes its journal, or serves a neighbour.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
@@ -103,6 +105,11 @@ impl DiskWork {
             core.handle_loaded(now, frame, true);
         }
         while core.poll_evict(now).is_some() {}
+        while self.disk.options.ram.is_some()
+            && let Some(review) = core.poll_review(now)
+        {
+            core.handle_reviewed(now, review, !context.rng.percent(RECLAIMED_PERCENT));
+        }
         if self.loading.is_none()
             && let Some(frame) = core.poll_load()
         {

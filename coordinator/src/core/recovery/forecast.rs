@@ -217,8 +217,8 @@ impl<'a> AfterLoss<'a> {
             (lacking * MEMORY_PER_ROOM.0 / MEMORY_PER_ROOM.1).checked_div(self.masters.len() as u64)
         {
             let memory = each.div_ceil(1 << 20);
-            // The RAM of a server holds its own log, as many bytes for each copy of other logs, and buffers.
-            let ram = memory * (u64::from(self.view.state.replicas()) + 2);
+            // The RAM of a server holds its own log, the log that it stands by for, and buffers.
+            let ram = 2 * memory + memory.div_ceil(4);
             text += &format!(
                 ", or give each server about {ram} MiB more --ram ({memory} MiB more --memory, if you set that)"
             );

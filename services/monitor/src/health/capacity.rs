@@ -5,12 +5,12 @@ use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ShortageKind, Tablet
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::limits::{MIN_SEGMENT_SIZE, SEGMENT_SIZE};
 use ramkeep_wire::moves::{Balancing, MovesReport};
-use ramkeep_wire::ram::usable_memory;
+use ramkeep_wire::ram::{is_worth_other_segments, usable_memory};
 
 use super::evidence::{Evidence, RestoreLeftover};
 use super::finding::Severity::{Note, Problem, Warning};
 use super::finding::{Concern, Finding};
-use super::thresholds::{NEARLY_FULL_DIVISOR, SEGMENT_GAIN_DIVISOR};
+use super::thresholds::NEARLY_FULL_DIVISOR;
 use crate::Process;
 use crate::figures::{self, size_text, up_servers};
 use crate::indexes::{WaitingIndexes, name_of};
@@ -81,7 +81,7 @@ pub(super) fn segment_size(status: &ClusterStatus) -> Option<Finding> {
     let sizes = (MIN_SEGMENT_SIZE.ilog2()..=SEGMENT_SIZE.ilog2()).map(|power| 1 << power);
     let best = sizes.max_by_key(|size| usable(*size))?;
     let gain = usable(best).saturating_sub(usable(present));
-    if may_have_objects || gain == 0 || gain < usable(present) / SEGMENT_GAIN_DIVISOR {
+    if may_have_objects || !is_worth_other_segments(usable(present), usable(best)) {
         return None;
     }
     let [present, best, gain] = [present, best, gain].map(size_text);

@@ -99,18 +99,27 @@ fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
 fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {
     let time = |us| format_duration(Duration::from_micros(us));
     let limit = disk.limited_by?;
-    let (aim, value) = match limit {
-        DiskLimit::SyncEvery => ("each write is synced within", time(disk.sync_every_us)),
-        DiskLimit::Battery => ("it can write the rest within", time(disk.battery_us)),
-        DiskLimit::ReplicaMemory => {
-            ("what is unwritten fits into", size_text(disk.replica_memory.unwrap_or_default()))
+    let flag = match (limit, disk.replica_memory) {
+        (DiskLimit::ReplicaMemory, None) => "ram",
+        _ => limit_flag(limit),
+    };
+    let aim = match (limit, disk.replica_memory) {
+        (DiskLimit::SyncEvery, _) => {
+            format!("each write is synced within --{flag} {}", time(disk.sync_every_us))
+        }
+        (DiskLimit::Battery, _) => {
+            format!("it can write the rest within --{flag} {}", time(disk.battery_us))
+        }
+        (DiskLimit::ReplicaMemory, Some(most)) => {
+            format!("what is unwritten fits into --{flag} {}", size_text(most))
+        }
+        (DiskLimit::ReplicaMemory, None) => {
+            format!("what is unwritten takes little of its --{flag}")
         }
     };
-    let flag = limit_flag(limit);
     let rate = size_text(disk.rate);
     let text = format!(
-        "slowed: masters wait for the disk of server {id}, which writes {rate}/s, so that {aim} \
-         --{flag} {value}"
+        "slowed: masters wait for the disk of server {id}, which writes {rate}/s, so that {aim}"
     );
     let remedy = format!("use a faster disk, add servers, or raise --{flag}");
     Some(Finding::new(Concern::LimitingDisk, Warning, text).remedy(&remedy))

@@ -77,7 +77,7 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
         );
         // No setting lowers the bound of a coordinator.
         let remedy = if all.iter().any(|machine| machine.is_server) {
-            "give the servers a lower --ram (or --memory and --replica-memory, if you set those), keep \
+            "give the servers a lower --ram (or --memory, if you set that), keep \
              --data out of tmpfs, or provide more RAM"
         } else {
             "provide more RAM"

@@ -13,8 +13,6 @@ pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const MAX_SLOTS_BEHIND: u64 = 64;
 /// A master is nearly full if its free space is below its capacity divided by this number.
 pub(super) const NEARLY_FULL_DIVISOR: u64 = 10;
-/// Another segment size is advised if the masters could use more memory with it, by one part in this many.
-pub(super) const SEGMENT_GAIN_DIVISOR: u64 = 20;
 /// A master with this many live bytes gets a note if it has no ready standby.
 pub(super) const LARGE_MASTER: u64 = 16 << 20;
 /// Maximum tolerated offset between clocks.

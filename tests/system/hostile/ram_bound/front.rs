@@ -6,11 +6,11 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
+use ramkeep_cluster::Cgroup;
 use rustix::thread::{CpuSet, Pid, sched_getcpu, sched_setaffinity};
 
 use super::MIB;
 use crate::harness::{Apart, Cluster, await_that, ramkeep};
-use crate::hostile::cgroup::Cgroup;
 use crate::redis::support::{Connection, connect, encode, info};
 
 const WORK_MEMORY: u64 = 64 * MIB;
@@ -48,7 +48,7 @@ impl StarvedFront {
             "--coordinators",
             &cluster.coordinators,
         ]);
-        let cgroup = Cgroup::new(BOUND);
+        let cgroup = Cgroup::new(BOUND).unwrap();
         let front = Apart::launch(&mut cgroup.run(&command), Stdio::piped());
         Self { front, cgroup, _cluster: cluster }
     }
@@ -82,9 +82,9 @@ impl StarvedFront {
         });
         println!(
             "{commands:?}: {values} large values; the front pins {} MiB",
-            self.cgroup.pinned() / MIB
+            self.cgroup.pinned().unwrap() / MIB
         );
-        assert_eq!(self.cgroup.kills(), 0, "{commands:?}");
+        assert_eq!(self.cgroup.kills().unwrap(), 0, "{commands:?}");
         assert!(values > 0, "{commands:?}");
         await_that("all work memory is free", || {
             info(&mut self.connect(), "ramkeep_work_memory") < MIB as usize

@@ -21,15 +21,13 @@ use ramkeep_coordinator::shell::files;
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 use ramkeep_wire::plural;
-use ramkeep_wire::ram::{ServerRam, coordinator_bound};
 
 use super::args::UpArgs;
 use super::ports::{coordinator_ports, server_ports};
 use crate::credentials::CredentialArgs;
-use crate::disk::replica_memory_bytes;
 use crate::failure::Failure;
 use crate::global::{Global, LogFormat};
-use crate::sizing::frames_place;
+use crate::sizing::{ServerShape, coordinator_bound};
 use crate::units::Size;
 use crate::{authority, machine};
 
@@ -148,26 +146,23 @@ fn add_server_flags(args: &UpArgs, server: &mut Planned) {
 fn warn_about_resources(args: &UpArgs, frames: &Path) {
     let backups = u64::from(args.servers + args.backups);
     let has_tls = args.encrypt;
-    let limit = args.disk.replica_memory;
-    let replica_memory =
-        limit.map(|it| replica_memory_bytes(it, args.memory.0, segment_size(args).into()));
-    let server = ServerRam {
-        memory: args.memory.0,
-        segment_size: segment_size(args).into(),
-        frames: bytes_of_frames(args) / backups.max(1),
-        frames_place: frames_place(machine::is_in_memory(frames), replica_memory),
+    let segment_size = u64::from(segment_size(args));
+    let server = ServerShape {
+        frames: Some((bytes_of_frames(args) / backups.max(1)).div_ceil(segment_size)),
+        is_in_memory: machine::is_in_memory(frames),
         workers: args.resources.workers.into(),
-        listeners: 1,
         has_tls,
+        ..ServerShape::usual(segment_size)
     };
+    let sizes = server.with_memory(args.memory.0);
     let bounds = [
-        (server.bound(), args.servers),
-        (ServerRam { memory: 0, ..server }.bound(), args.backups),
+        (server.bound(&sizes), args.servers),
+        (ServerShape { has_master: false, ..server }.bound(&sizes), args.backups),
         (coordinator_bound(has_tls), args.coordinators),
     ];
     let bounds = bounds.map(|(bound, count)| bound.saturating_mul(count.into()));
     let bound = Size(bounds.into_iter().fold(0, u64::saturating_add));
-    machine::check_capacity(bound, Size(bytes_of_frames(args)), server.frames_place, frames);
+    machine::check_capacity(bound, Size(bytes_of_frames(args)), frames);
     match &args.data {
         Some(data) => args.disk.warn_if_in_memory(data),
         None if machine::is_in_memory(frames) => {

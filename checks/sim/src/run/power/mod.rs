@@ -9,7 +9,7 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_backup::DiskOptions;
+use ramkeep_backup::{DiskOptions, ServerRam};
 use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::{Micros, ServerId};
 
@@ -77,11 +77,16 @@ impl PowerPlan {
     pub(super) fn draw(run: Options, settings: &mut Settings) -> Self {
         let mut rng = Rng::new(run.seed).fork(89);
         let segment = u64::from(settings.segment_size);
-        let options = DiskOptions {
+        let mut options = DiskOptions {
             sync_every: Duration::from_millis(*rng.choose(&[0, 40, 40, 200, 1_000, 1_000])),
             battery: Duration::from_millis(*rng.choose(&[600, 2_000, 120_000])),
             replica_memory: *rng.choose(&[None, Some(2 * segment), Some(8 * segment)]),
+            ram: None,
         };
+        // So little RAM has no room for replicas, so only the lent and the latest ones stay in it.
+        if options.replica_memory.is_none() && run.seed.is_multiple_of(2) {
+            options.ram = Some(ServerRam { total: 512 * segment, beyond_bound: 512 * segment });
+        }
         let kind = match rng.below(0..100) {
             // Three servers have no spare for a bad disk, and a full master may refuse operations.
             0..8 if !run.machines && !run.full => PowerKind::BadDisk,

@@ -3,30 +3,23 @@
 use std::io;
 use std::path::Path;
 
-use ramkeep_command_runtime::save;
 use serde::{Deserialize, Serialize};
+
+use crate::save;
 
 const FILE: &str = "size";
 
 /// The contents of the file, in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SizeRecord {
+pub(super) struct SizeRecord {
     /// The RAM of all instances together, so that their number can change.
+    ///
+    /// Release 0.1.7 wrote this as `ram`, and derives less `--memory` from it. It cannot read the other name, so it
+    /// takes the `--memory` of the frames, and a server keeps its size on the way back.
+    #[serde(rename = "planned_ram", alias = "ram")]
     pub(super) ram: u64,
-    /// The limit of the cgroup or the machine, if `ram` is a share of that.
-    pub(super) share_of: Option<u64>,
     /// The cluster's `--replicas`.
     pub(super) replicas: u8,
-}
-
-impl SizeRecord {
-    /// The same share of the present limit. So servers that have shared a limit all fit a lower one, in whatever
-    /// order they start.
-    pub(super) fn share_within(&self, limit: u64) -> Option<u64> {
-        let share =
-            (u128::from(self.ram) * u128::from(limit)).checked_div(self.share_of?.into())?;
-        share.try_into().ok()
-    }
 }
 
 /// A file that cannot be read counts as none. The frames then tell the size.
@@ -36,7 +29,7 @@ pub(super) fn read(directory: &Path) -> Option<SizeRecord> {
 
 /// Writes or removes the record. The caller has the directory's lock. A full disk must not keep the server's
 /// replicas from the cluster, so a failure is only logged.
-pub(crate) fn keep(directory: &Path, record: Option<SizeRecord>) {
+pub(super) fn keep(directory: &Path, record: Option<SizeRecord>) {
     let path = directory.join(FILE);
     let kept = match record {
         _ if record == read(directory) => return,
@@ -48,4 +41,16 @@ pub(crate) fn keep(directory: &Path, record: Option<SizeRecord>) {
     if let Err(error) = kept {
         tracing::warn!(%error, "cannot record the server's size in --data: give --ram or --memory at its next start");
     }
+}
+
+#[cfg(test)]
+#[test]
+fn the_record_of_release_0_1_7_is_read_and_left_as_it_is() {
+    let directory = tempfile::tempdir().unwrap();
+    let released = r#"{"ram":1073741824,"share_of":4294967296,"replicas":2}"#;
+    std::fs::write(directory.path().join(FILE), released).unwrap();
+    let record = read(directory.path());
+    assert_eq!(record, Some(SizeRecord { ram: 1 << 30, replicas: 2 }));
+    keep(directory.path(), record);
+    assert_eq!(std::fs::read_to_string(directory.path().join(FILE)).unwrap(), released);
 }

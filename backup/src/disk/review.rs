@@ -1,0 +1,85 @@
+//! Compares the backup's record of what is in RAM with the kernel's.
+//!
+//! The kernel takes synced pages back when RAM is short, and tells nobody. After a takeover, a standby would read each
+//! such page from the disk while its writers wait. So the backup sweeps over its closed replicas, and asks the kernel
+//! about each. It loads a lent replica again, and records that any other is on the disk.
+//!
+//! # Invariants
+//! 1. At most one replica is loaded again in each [`REVIEW_INTERVAL`]. If the lent replicas do not fit into RAM, their
+//!    loads never end, and must leave the disk to the syncs.
+
+use std::time::Duration;
+
+use ramkeep_wire::Micros;
+
+use crate::core::Backup;
+use crate::frames::FrameId;
+use crate::replica::ReplicaName;
+use crate::replicas::ALL_NAMES;
+use crate::store::FrameStore;
+
+/// The time between two steps of a sweep.
+pub const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+/// The steps of a sweep that finds nothing to load.
+const STEPS_PER_SWEEP: usize = 50;
+
+/// The question whether all of a replica is in RAM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Review {
+    name: ReplicaName,
+    pub frame: FrameId,
+    /// The bytes of the replica. The rest of its frame does not matter.
+    pub length: u32,
+}
+
+/// The progress of a sweep.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sweep {
+    unreviewed: Vec<ReplicaName>,
+    per_step: usize,
+    left_in_step: usize,
+    next_step: Micros,
+}
+
+impl<S: FrameStore> Backup<S> {
+    /// The next replica to look for in RAM. Call [`Self::handle_reviewed`] afterwards, and call this again after
+    /// [`REVIEW_INTERVAL`] if there is none.
+    pub fn poll_review(&mut self, now: Micros) -> Option<Review> {
+        // Nothing can be loaded from a failed disk.
+        let sweep = &mut self.storage.disk.as_mut().filter(|disk| !disk.has_failed())?.sweep;
+        if now >= sweep.next_step {
+            if sweep.unreviewed.is_empty() {
+                sweep.unreviewed.extend(self.replicas.frames(ALL_NAMES).map(|(name, _)| name));
+                sweep.per_step = sweep.unreviewed.len().div_ceil(STEPS_PER_SWEEP);
+            }
+            sweep.left_in_step = sweep.per_step;
+            sweep.next_step = now + REVIEW_INTERVAL;
+        }
+        loop {
+            let sweep = &mut self.disk_mut()?.sweep;
+            sweep.left_in_step = sweep.left_in_step.checked_sub(1)?;
+            let name = sweep.unreviewed.pop()?;
+            if let Some(review) = self.review_of(name) {
+                return Some(review);
+            }
+        }
+    }
+
+    /// Handles the kernel's answer.
+    pub fn handle_reviewed(&mut self, now: Micros, review: Review, is_in_ram: bool) {
+        // The replica may have been freed meanwhile.
+        let is_current = self.review_of(review.name) == Some(review);
+        if let Some(disk) = self.disk_mut().filter(|_| is_current)
+            && disk.residency.correct(now, review.frame, is_in_ram)
+        {
+            disk.sweep.left_in_step = 0;
+        }
+    }
+
+    /// Only a replica that is closed and synced may leave RAM.
+    fn review_of(&self, name: ReplicaName) -> Option<Review> {
+        let (frame, replica) = self.replicas.complete(name)?;
+        let may_leave = replica.closed && self.disk()?.awaited(frame).is_none();
+        may_leave.then_some(Review { name, frame, length: replica.length })
+    }
+}
