@@ -7,6 +7,8 @@ x-process: &process
   stop_grace_period: 150s
   # Servers and the front size themselves for this.
   mem_limit: 1536m
+  # No swap: a server that swaps loses its lease.
+  memswap_limit: 1536m
   ulimits: {nofile: 65536}
   depends_on: {certificates: {condition: service_completed_successfully}}
   environment:

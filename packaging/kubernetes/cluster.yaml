@@ -69,6 +69,8 @@ spec:
             - --http=0.0.0.0:7180
             - --certificate=/etc/ramkeep
             - --data=/var/lib/ramkeep/journal
+            # It suits the servers' memory limit, which this container cannot see. Choose it by docs/sizing.md.
+            - --segment-size=2MiB
             # Kubernetes restarts a container that exits, which would undo `ramkeep shutdown`.
             - --stay-stopped
           env:
@@ -120,4 +122,5 @@ spec:
     - metadata: {name: journal}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
     - metadata: {name: frames}
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}
+      # Keep this at three times the server's memory limit. With less, the server cannot use all of that memory.
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 12Gi}}}
