@@ -16,7 +16,7 @@ use ramkeep_benches::resp::Connection;
 use ramkeep_benches::{BenchResult, print_head, redis, short};
 
 const OBJECTS: u64 = 2_500_000;
-const VALUE_BYTES: usize = 100;
+pub(crate) const VALUE_BYTES: usize = 100;
 /// Writes that redis gets at once.
 const BATCH: u64 = 1_000;
 /// Ramkeep is overwritten until writes have filled its memory this many times. Its logs have
@@ -36,13 +36,13 @@ pub(crate) fn run(disk: &Path) -> BenchResult<()> {
     print_row("none", &ours, &theirs)?;
     let count = short(OBJECTS as f64);
     cluster.fill(OBJECTS, VALUE_BYTES as u64)?;
-    write_all_keys(primary)?;
+    write_keys(primary, OBJECTS)?;
     print_row(&format!("{count}, loaded"), &ours, &theirs)?;
     let [overhead] = cluster.memory(["overhead_per_object"])?;
 
     let load = format!("--workload write --keys {OBJECTS} --value-size {VALUE_BYTES} --depth 512");
     let peak = peak_during(&ours, || cluster.age(&load, LAPS))?;
-    write_all_keys(primary)?;
+    write_keys(primary, OBJECTS)?;
     let name = format!("{count}, during overwrites");
     print_counts(&name, peak, Footprint::settled(&theirs)?);
     print_row(&format!("{count}, overwritten"), &ours, &theirs)?;
@@ -100,14 +100,14 @@ fn peak_during(pids: &[u32], work: impl FnOnce() -> BenchResult<()>) -> BenchRes
     })
 }
 
-/// Writes the keys of `ramkeep bench` to redis. Each batch waits for the replicas, so that no buffer
+/// Writes the first keys of `ramkeep bench` to redis. Each batch waits for the replicas, so that no buffer
 /// of the primary grows.
 #[tokio::main(flavor = "current_thread")]
-async fn write_all_keys(primary: SocketAddr) -> BenchResult<()> {
+pub(crate) async fn write_keys(primary: SocketAddr, count: u64) -> BenchResult<()> {
     let mut redis = Connection::over(connect(primary)?)?;
     let value = ".".repeat(VALUE_BYTES);
-    for first in (0..OBJECTS).step_by(BATCH as usize) {
-        let numbers = first..OBJECTS.min(first + BATCH);
+    for first in (0..count).step_by(BATCH as usize) {
+        let numbers = first..count.min(first + BATCH);
         let writes = numbers.map(|number| format!("SET user{number:016} {value}"));
         redis.pipeline(writes.chain(["WAIT 2 0".to_owned()])).await?;
     }

@@ -4,6 +4,7 @@
 
 mod ageing;
 mod bullmq;
+mod capacity;
 mod cold_start;
 mod collections;
 mod compare;
@@ -65,6 +66,11 @@ enum Benchmark {
     RepairEdges { data: String },
     /// Placements and throughput through restarts, a kill, a join and a drain, in a folder on a disk
     Ageing { data: PathBuf },
+    /// The objects that three containers hold, with frames in DATA on a disk. Needs root
+    Capacity {
+        #[arg(default_value = "target")]
+        data: PathBuf,
+    },
     /// The RAM of three copies, also with frames in DATA on a disk. Needs fincore
     Footprint {
         #[arg(default_value = "target")]
@@ -92,6 +98,7 @@ fn main() -> ExitCode {
         Benchmark::ColdStart(args) => cold_start::run_rounds(&args),
         Benchmark::RepairEdges { data } => repair::edges(&data),
         Benchmark::Ageing { data } => ageing::run(&data),
+        Benchmark::Capacity { data } => capacity::run(&data),
         Benchmark::Footprint { data } => footprint::run(&data),
     };
     let Err(failure) = outcome else { return ExitCode::SUCCESS };
