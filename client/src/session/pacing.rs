@@ -51,7 +51,12 @@ impl ReadPacing {
     /// Takes an operation that is about to be queued, and marks in its slot whether it counts as unanswered once it is
     /// sent. Returns whether it is held instead of being queued.
     #[inline]
-    pub(super) fn mark_and_hold(&mut self, now: Micros, op: OpId, slot: &mut OperationSlot) -> bool {
+    pub(super) fn mark_and_hold(
+        &mut self,
+        now: Micros,
+        op: OpId,
+        slot: &mut OperationSlot,
+    ) -> bool {
         slot.is_paced = slot.step.is_some();
         slot.op == Op::Watch && self.mark_and_hold_read(now, op, slot)
     }

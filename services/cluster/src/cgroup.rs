@@ -37,7 +37,8 @@ impl Cgroup {
     /// Limits the reads from the disk under `directory`, in bytes and in requests a second.
     pub fn slow_reads(&self, directory: &Path, bytes: u64, requests: u64) -> io::Result<()> {
         let device = rustix::fs::stat(directory)?.st_dev;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let major = rustix::fs::major(device);
+        let minor = rustix::fs::minor(device);
         let block = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
         // Only a whole disk can be limited.
         let is_partition = block.join("partition").exists();
