@@ -388,10 +388,11 @@ impl<S: FrameStore> Backup<S> {
         segment: SegmentId,
     ) -> Option<(ReplicaInfo, Arc<dyn LentBytes>)> {
         let (frame, replica) = self.replicas.complete((master, segment))?;
+        let is_renewal = self.storage.frames.store.is_lent(frame.0);
         // The borrower reads without the lock, so the bytes must never change.
         let is_lendable = replica.closed
             && self.can_lend()
-            && self.disk_mut().is_none_or(|disk| disk.keep_for_loan(frame));
+            && self.disk_mut().is_none_or(|disk| disk.keep_for_loan(frame, is_renewal));
         is_lendable
             .then(|| (replica, self.storage.frames.store.lend(frame.0, replica.length as usize)))
     }
@@ -411,7 +412,7 @@ impl<S: FrameStore> Backup<S> {
         let disk = self.disk().filter(|disk| disk.residency.max_resident.is_some())?;
         let is_lent = |segment| {
             let replica = self.replicas.complete((master, segment));
-            replica.is_some_and(|(frame, _)| disk.residency.lent().contains(&frame))
+            replica.is_some_and(|(frame, _)| disk.residency.pinned().contains(&frame))
         };
         disk.memory_needed_to_lend(segments.filter(|segment| !is_lent(*segment)).count())
     }

@@ -56,6 +56,8 @@ planted::mutants! {
     VOUCH_WITHOUT_A_SYNC = "vouch-without-a-sync",
     /// Backup: does not load a lent replica again whose pages the kernel has taken.
     TRUST_LENT_PAGES = "trust-lent-pages",
+    /// Backup: keeps all lent replicas in RAM, although the server has no room for them.
+    PIN_BEYOND_ROOM = "pin-beyond-room",
     /// Backup: takes any number of replicas after its disk has failed, although they cannot leave RAM.
     FAILED_DISK_TAKES_ALL_RAM = "failed-disk-takes-all-ram",
 }

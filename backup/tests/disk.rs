@@ -264,6 +264,8 @@ planted::caught! {
         lent_replicas_stay_in_ram_and_the_others_leave_it_although_there_is_room,
     ramkeep_backup::mutants::TRUST_LENT_PAGES =>
         a_lent_replica_that_the_kernel_has_dropped_is_loaded_again,
+    ramkeep_backup::mutants::PIN_BEYOND_ROOM =>
+        lent_replicas_give_way_beyond_the_room_until_their_master_crashes,
     ramkeep_backup::mutants::FAILED_DISK_TAKES_ALL_RAM =>
         after_a_failed_sync_new_replicas_take_only_the_ram_beyond_the_bound,
     ramkeep_backup::mutants::INHERIT_IN_FRAME_ORDER =>
@@ -479,6 +481,10 @@ impl Machine {
         self.send(Segment::new(MASTER, id).grow(100), 0, OPEN | CLOSE).status
     }
 
+    fn leave_room_for(&mut self, frames: u64) {
+        self.backup.set_anonymous_ram(RAM - RAM / 32 - (32 << 20) - frames * u64::from(SIZE));
+    }
+
     /// The frames in RAM, once all have left it that should.
     fn resident(&mut self) -> u64 {
         self.now = self.now + 10 * SECOND;
@@ -509,10 +515,9 @@ fn replicas_leave_ram_only_when_the_server_needs_it_and_the_lent_and_the_latest_
     let loans = [1, 2].map(|id| machine.backup.lend(MASTER, SegmentId(id)).unwrap());
     assert_eq!(machine.resident(), 30);
 
-    let room_for = |frames: u64| RAM - RAM / 16 - (32 << 20) - frames * u64::from(SIZE);
-    machine.backup.set_anonymous_ram(room_for(20));
+    machine.leave_room_for(20);
     assert_eq!(machine.resident(), 20);
-    machine.backup.set_anonymous_ram(RAM);
+    machine.leave_room_for(0);
     assert_eq!(machine.resident(), loans.len() as u64 + 12);
     let is_in_ram =
         [1, 3, 18, 19, 30].map(|id| machine.backup.lend(MASTER, SegmentId(id)).is_some());
@@ -534,6 +539,41 @@ fn a_lent_replica_that_the_kernel_has_dropped_is_loaded_again() {
     machine.sync();
     machine.review(5, true);
     assert_eq!(machine.resident(), 5);
+}
+
+#[test]
+fn lent_replicas_give_way_beyond_the_room_until_their_master_crashes() {
+    let mut machine = Machine::with_replicas(30);
+    machine.leave_room_for(20);
+    let lend_all = |machine: &mut Machine| {
+        Vec::from_iter((1..=30).map(|id| machine.backup.lend(MASTER, SegmentId(id)).unwrap()))
+    };
+    let _loans = lend_all(&mut machine);
+    assert_eq!(machine.resident(), 20);
+    lend_all(&mut machine);
+    assert_eq!(machine.backup.poll_load(), None, "a renewal needs no load");
+
+    let loads = |machine: &mut Machine| machine.review(30, false).into_iter().sum::<usize>();
+    assert_eq!(loads(&mut machine), 20 - 12);
+    machine.leave_room_for(15);
+    assert_eq!(loads(&mut machine), 15 - 12);
+    machine.backup.fence(MASTER);
+    machine.sync();
+    assert_eq!(loads(&mut machine), 30);
+    assert_eq!(machine.resident(), 30);
+}
+
+#[test]
+fn a_fetch_is_loaded_before_the_log_of_a_new_standby() {
+    let mut machine = Machine::with_replicas(20);
+    machine.leave_room_for(0);
+    machine.resident();
+    assert!((1..=8).all(|id| machine.backup.lend(MASTER, SegmentId(id)).is_none()));
+    let last = Segment::new(MASTER, 8);
+    assert!(matches!(machine.fetch(&last).0, BackupResponse::NotYet { .. }));
+    let frame = machine.backup.poll_load().unwrap();
+    machine.backup.handle_loaded(machine.now, frame, true);
+    assert!(!machine.fetch(&last).1.is_empty());
 }
 
 #[test]

@@ -57,7 +57,7 @@ const OVERWRITTEN_PERCENT: usize = 250;
 /// The RAM that is neither anonymous nor a replica's: the program's code, and `1 / KERNEL_RAM_DIVISOR` of the server's
 /// RAM for page tables, sockets, rings and the bookkeeping of the page cache.
 const CODE_RAM: u64 = 32 << 20;
-const KERNEL_RAM_DIVISOR: u64 = 16;
+const KERNEL_RAM_DIVISOR: u64 = 32;
 
 /// Sync and residency state of a backup's disk.
 #[derive(Clone, Debug)]
@@ -443,10 +443,10 @@ impl Disk {
         location
     }
 
-    /// Keeps a frame in RAM for a loan. If it is not there, has it loaded and returns false.
-    pub(crate) fn keep_for_loan(&mut self, frame: FrameId) -> bool {
-        let is_kept = self.residency.keep_for_loan(frame);
-        self.pace.lent_bytes = self.residency.lent().len() as u64 * self.segment_size;
+    /// Keeps a frame in RAM for a loan. If a new loan's frame is not there, has it loaded and returns false.
+    pub(crate) fn keep_for_loan(&mut self, frame: FrameId, is_renewal: bool) -> bool {
+        let is_kept = self.residency.keep_for_loan(frame, is_renewal);
+        self.pace.lent_bytes = self.residency.pinned().len() as u64 * self.segment_size;
         if !is_kept {
             self.loader_wanted.wake();
         }
@@ -457,7 +457,7 @@ impl Disk {
     /// room for the dead entries of heavy overwrites.
     pub(crate) fn memory_needed_to_lend(&self, more: usize) -> Option<u64> {
         let with_reserve = |lent: usize| lent + MIN_UNLENT_FRAMES.max(lent / UNLENT_DIVISOR);
-        let lent = self.residency.lent().len() + more;
+        let lent = self.residency.pinned().len() + more;
         let is_short = with_reserve(lent) > self.residency.max_resident?;
         is_short.then(|| {
             with_reserve((lent * OVERWRITTEN_PERCENT).div_ceil(100)) as u64 * self.segment_size
@@ -476,8 +476,9 @@ impl Disk {
                 self.residency.mark_evictable(now, frame);
             }
         }
-        self.pace.lent_bytes = self.residency.lent().len() as u64 * self.segment_size;
-        self.residency.poll_evict(now)
+        self.pace.lent_bytes = self.residency.pinned().len() as u64 * self.segment_size;
+        // A failed disk may be unable to give the replica back.
+        if self.has_failed() { None } else { self.residency.poll_evict(now) }
     }
 
     fn wake_to_evict(&self) {

@@ -30,7 +30,7 @@
 //! end.
 //!
 //! # Limits
-//! - If the file system refuses writes, the disk counts as failed, and no replica leaves RAM.
+//! - If the file system refuses writes, the disk counts as failed, and the backup evicts no replica.
 //! - Each open replica can exceed a budget by 2.5 MiB. Fetched replicas, and a disk that suddenly
 //!   slows, can exceed it too. A slow or failed disk keeps no budget, so its segments survive only
 //!   on other backups.

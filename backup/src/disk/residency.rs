@@ -3,10 +3,12 @@
 //!
 //! # Invariants
 //! 1. Only immutable, synced replicas are evicted, in FIFO order, while too many frames are in RAM. With
-//!    `--replica-memory`, they are also evicted after [`EVICTION_DELAY`]. A replica that is lent to a standby stays.
+//!    `--replica-memory`, they are also evicted after [`EVICTION_DELAY`].
 //! 2. A loaded replica stays until its last byte was fetched, or no fetch came for
 //!    [`FETCH_RETENTION`].
 //! 3. Loading and evicting change no byte. So either may still run when the frame is reused.
+//! 4. A replica that is lent to a standby is *pinned*, and stays, as far as the server has room. After a takeover it is
+//!    always pinned, because clients read it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -39,6 +41,16 @@ pub(crate) enum FrameLocation {
     Memory(Micros),
 }
 
+/// Who has borrowed a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Borrower {
+    Nobody,
+    /// The standby of a master that lives.
+    Follower,
+    /// The standby of a master that has crashed.
+    Adopter,
+}
+
 /// The locations of all frames, and the eviction queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Residency {
@@ -53,9 +65,12 @@ pub(crate) struct Residency {
     evictable: BTreeMap<u64, (FrameId, Micros)>,
     /// Each frame's position in `evictable`.
     queue_positions: BTreeMap<FrameId, u64>,
+    /// The frames to load for fetches, and the pinned ones that have left RAM.
     wanted: VecDeque<FrameId>,
-    /// The frames that were lent, and do not wait for eviction.
-    lent: BTreeSet<FrameId>,
+    /// The frames to load for new loans. That can be a whole log, which must not hold up a recovery.
+    wanted_later: VecDeque<FrameId>,
+    /// The lent frames that do not wait for eviction.
+    pinned: BTreeSet<FrameId>,
     next_loan_review: Micros,
 }
 
@@ -69,7 +84,8 @@ impl Residency {
             evictable: BTreeMap::new(),
             queue_positions: BTreeMap::new(),
             wanted: VecDeque::new(),
-            lent: BTreeSet::new(),
+            wanted_later: VecDeque::new(),
+            pinned: BTreeSet::new(),
             next_loan_review: Micros(0),
         }
     }
@@ -98,7 +114,7 @@ impl Residency {
     pub(super) fn mark_evictable(&mut self, now: Micros, frame: FrameId) {
         if self.is_resident(frame)
             && !self.queue_positions.contains_key(&frame)
-            && !self.lent.contains(&frame)
+            && !self.pinned.contains(&frame)
         {
             let position = self.evictable.last_key_value().map_or(0, |(last, _)| last + 1);
             self.evictable.insert(position, (frame, now + EVICTION_DELAY));
@@ -112,21 +128,45 @@ impl Residency {
         }
     }
 
-    /// Keeps a frame in RAM for a loan. If it is not there, queues a load and returns false.
-    pub(super) fn keep_for_loan(&mut self, frame: FrameId) -> bool {
+    /// Pins a frame for a loan if there is room. If a new loan's frame is not in RAM, queues a load and returns false.
+    pub(super) fn keep_for_loan(&mut self, frame: FrameId, is_renewal: bool) -> bool {
         match self.locations[frame.index()] {
             FrameLocation::Memory(_) => {
                 planted::hook!(EVICT_LENT_FRAME => return true);
-                self.remove_evictable(frame);
-                self.lent.insert(frame);
+                if self.pinned.len() < self.max_pinned() {
+                    self.pin(frame);
+                }
                 true
             }
-            FrameLocation::Disk => {
-                self.wanted.push_back(frame);
+            FrameLocation::Disk if !is_renewal => {
+                self.wanted_later.push_back(frame);
                 self.set(frame, FrameLocation::Loading);
                 false
             }
-            FrameLocation::Loading | FrameLocation::Unreadable => false,
+            FrameLocation::Disk | FrameLocation::Loading | FrameLocation::Unreadable => is_renewal,
+        }
+    }
+
+    fn max_pinned(&self) -> usize {
+        planted::hook!(PIN_BEYOND_ROOM => return usize::MAX);
+        self.room.map_or(usize::MAX, |room| room.saturating_sub(RECENT_FRAMES))
+    }
+
+    fn pin(&mut self, frame: FrameId) {
+        self.remove_evictable(frame);
+        self.pinned.insert(frame);
+    }
+
+    /// Pins or unpins an immutable, synced replica, as the present room allows.
+    pub(super) fn review_pin(&mut self, now: Micros, frame: FrameId, borrower: Borrower) {
+        match borrower {
+            Borrower::Adopter => self.pin(frame),
+            Borrower::Follower if self.pinned.len() < self.max_pinned() => self.pin(frame),
+            Borrower::Follower if self.pinned.len() > self.max_pinned() => {
+                self.pinned.remove(&frame);
+                self.mark_evictable(now, frame);
+            }
+            Borrower::Follower | Borrower::Nobody => {}
         }
     }
 
@@ -139,7 +179,7 @@ impl Residency {
                 self.mark_resident(frame);
                 self.mark_evictable(now, frame);
             }
-            (_, false) if self.lent.contains(&frame) => {
+            (_, false) if self.pinned.contains(&frame) => {
                 planted::hook!(TRUST_LENT_PAGES => return false);
                 self.wanted.push_back(frame);
                 self.set(frame, FrameLocation::Loading);
@@ -154,8 +194,8 @@ impl Residency {
         false
     }
 
-    pub(crate) fn lent(&self) -> &BTreeSet<FrameId> {
-        &self.lent
+    pub(crate) fn pinned(&self) -> &BTreeSet<FrameId> {
+        &self.pinned
     }
 
     /// Returns the frames whose loans have ended, if it is time to look for them.
@@ -168,15 +208,16 @@ impl Residency {
             return Vec::new();
         }
         self.next_loan_review = now + LOAN_REVIEW_INTERVAL;
-        self.lent.extract_if(.., |frame| !is_lent(*frame)).collect()
+        self.pinned.extract_if(.., |frame| !is_lent(*frame)).collect()
     }
 
     /// Cancels a freed frame's eviction or load. It stays resident, because it is reused next.
     pub(super) fn freed(&mut self, frame: FrameId) {
         self.remove_evictable(frame);
-        self.lent.remove(&frame);
+        self.pinned.remove(&frame);
         if !self.is_resident(frame) {
             self.wanted.retain(|other| *other != frame);
+            self.wanted_later.retain(|other| *other != frame);
             self.set(frame, FrameLocation::Disk);
         }
     }
@@ -189,7 +230,11 @@ impl Residency {
             FrameLocation::Memory(_) => FrameLocation::Memory(now + FETCH_RETENTION),
             // The error may be transient, and this may be the last copy.
             FrameLocation::Unreadable => FrameLocation::Disk,
-            FrameLocation::Loading => FrameLocation::Loading,
+            FrameLocation::Loading => {
+                let place = self.wanted_later.iter().position(|other| *other == frame);
+                self.wanted.extend(place.and_then(|place| self.wanted_later.remove(place)));
+                FrameLocation::Loading
+            }
             FrameLocation::Disk => {
                 self.wanted.push_back(frame);
                 FrameLocation::Loading
@@ -200,7 +245,7 @@ impl Residency {
     }
 
     pub(crate) fn poll_load(&mut self) -> Option<FrameId> {
-        self.wanted.pop_front()
+        self.wanted.pop_front().or_else(|| self.wanted_later.pop_front())
     }
 
     pub(crate) fn loaded(&mut self, now: Micros, frame: FrameId, was_read: bool) {
@@ -226,7 +271,7 @@ impl Residency {
     /// Whether a frame will be evicted in time, or when its loan has ended.
     pub(crate) fn has_evictions(&self) -> bool {
         let is_timed = self.max_resident.is_some();
-        (is_timed && !(self.evictable.is_empty() && self.lent.is_empty())) || self.is_over_limit()
+        (is_timed && !(self.evictable.is_empty() && self.pinned.is_empty())) || self.is_over_limit()
     }
 
     pub(super) fn poll_evict(&mut self, now: Micros) -> Option<FrameId> {
@@ -246,7 +291,7 @@ impl Residency {
         assert_eq!(self.evictable.len(), self.queue_positions.len(), "a frame is queued once");
         for (frame, _) in self.evictable.values() {
             assert!(self.is_resident(*frame), "only a resident frame waits for eviction");
-            assert!(!self.lent.contains(frame), "a lent frame stays");
+            assert!(!self.pinned.contains(frame), "a pinned frame stays");
         }
     }
 }

@@ -2,16 +2,20 @@
 //!
 //! The kernel takes synced pages back when RAM is short, and tells nobody. After a takeover, a standby would read each
 //! such page from the disk while its writers wait. So the backup sweeps over its closed replicas, and asks the kernel
-//! about each. It loads a lent replica again, and records that any other is on the disk.
+//! about each. It loads a pinned replica again, and records that any other is on the disk.
+//!
+//! The sweep also fits the pins to the room. That shrinks in a burst of clients, and a server may stand by for two logs, or
+//! adopt one and stand by for another.
 //!
 //! # Invariants
-//! 1. At most one replica is loaded again in each [`REVIEW_INTERVAL`]. If the lent replicas do not fit into RAM, their
-//!    loads never end, and must leave the disk to the syncs.
+//! 1. While its master lives, at most one replica is loaded again in each [`REVIEW_INTERVAL`]. If other programs take the
+//!    RAM, those loads never end, and must leave the disk to the syncs.
 
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
 
+use super::residency::Borrower;
 use crate::core::Backup;
 use crate::frames::FrameId;
 use crate::replica::ReplicaName;
@@ -68,10 +72,17 @@ impl<S: FrameStore> Backup<S> {
     /// Handles the kernel's answer.
     pub fn handle_reviewed(&mut self, now: Micros, review: Review, is_in_ram: bool) {
         // The replica may have been freed meanwhile.
-        let is_current = self.review_of(review.name) == Some(review);
-        if let Some(disk) = self.disk_mut().filter(|_| is_current)
-            && disk.residency.correct(now, review.frame, is_in_ram)
-        {
+        if self.review_of(review.name) != Some(review) {
+            return;
+        }
+        let borrower = match self.storage.frames.store.is_lent(review.frame.0) {
+            false => Borrower::Nobody,
+            true if self.masters.is_fenced(review.name.0) => Borrower::Adopter,
+            true => Borrower::Follower,
+        };
+        let Some(disk) = self.disk_mut() else { return };
+        disk.residency.review_pin(now, review.frame, borrower);
+        if disk.residency.correct(now, review.frame, is_in_ram) && borrower != Borrower::Adopter {
             disk.sweep.left_in_step = 0;
         }
     }
