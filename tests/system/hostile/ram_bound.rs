@@ -80,6 +80,10 @@ impl LimitedCluster {
         let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let directory = data.path().join("coordinator");
         let mut command = member_command(&binary, "coordinator --new-cluster", &directory);
+        if is_optimised {
+            // The default, which the tests' binary overrides for slow machines.
+            command.arg("--suspect-after=500ms");
+        }
         if has_tls {
             let servers = (0..SERVERS).map(|number| format!("server s{number}"));
             for line in ["init", "coordinator c1", "operator olga"]

@@ -153,3 +153,11 @@ fn instances_share_the_ram_also_when_their_number_grows() {
     assert!((750 * MIB..900 * MIB).contains(&of_two), "{of_two}");
     assert!(site.memory_with("--instances=3") < of_two * 2 / 3);
 }
+
+#[test]
+fn fewer_instances_divide_the_same_ram() {
+    let site = Site::start("");
+    let of_three = site.memory_with("--ram=4GiB --instances=3");
+    std::fs::remove_dir_all(site.folder.path().join("frames/instance-3")).unwrap();
+    assert!(site.memory_with("--instances=2") > of_three * 3 / 2);
+}

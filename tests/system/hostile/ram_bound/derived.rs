@@ -34,8 +34,10 @@ fn a_server_has_its_cgroup_alone_and_shrinks_only_while_its_bound_does_not_fit()
     let mut cluster = LimitedCluster::start(&[]);
     let first = cluster.start_under(1_024 * MIB);
     fill(&cluster.client().create_spread_table("kept").unwrap(), KEYS);
-    let second = CommandOutput(cluster.without_size(0, "second").output().unwrap());
-    assert!(second.stderr().contains("give each server its --ram"), "{second:?}");
+    for flags in [&[][..], &["--ram=auto"]] {
+        let second = CommandOutput(cluster.without_size(0, "second").args(flags).output().unwrap());
+        assert!(second.stderr().contains("give each server its --ram SIZE"), "{second:?}");
+    }
     assert!(!cluster.data.path().join("second").exists());
 
     assert_eq!(cluster.start_under(994 * MIB), first);
@@ -46,4 +48,17 @@ fn a_server_has_its_cgroup_alone_and_shrinks_only_while_its_bound_does_not_fit()
         assert!(kept.read(key.to_string()).unwrap().unwrap().value[..] == value_of(key));
     }
     assert_eq!(cluster.kills(), 0);
+}
+
+#[test]
+#[ignore = "needs root, for cgroups that limit memory"]
+fn a_directory_that_grows_within_its_recorded_ram_gets_a_new_record() {
+    let mut cluster = LimitedCluster::start(&[]);
+    cluster.cgroups.push(Cgroup::new(1_024 * MIB).unwrap());
+    let record = cluster.data.path().join("0/size");
+    drop(start_member(cluster.without_size(0, "0").arg("--memory=212MiB")));
+    std::fs::write(&record, r#"{"ram":1073741824,"share_of":1073741824,"replicas":2}"#).unwrap();
+    let _grown = start_member(cluster.without_size(0, "0").arg("--ram=auto"));
+    // Release 0.1.7 would derive 212MiB from the old record again.
+    assert!(std::fs::read_to_string(&record).unwrap().starts_with(r#"{"planned_ram":1073741824,"#));
 }

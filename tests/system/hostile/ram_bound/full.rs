@@ -98,7 +98,8 @@ impl FullCluster {
         let keys = Vec::from_iter((0..BATCH).map(key_of));
         let began = Instant::now();
         victim.kill();
-        await_that("it has ended", || is_gone(victim.pid));
+        // Until the signal has reached its threads, the victim still answers.
+        thread::sleep(Duration::from_millis(50));
         assert!(self.table.multi_read(&keys).unwrap().iter().all(Option::is_some));
         let outage = began.elapsed();
         assert_eq!(self.cluster.json("status")["adoptions"][0]["master"], victim.id);

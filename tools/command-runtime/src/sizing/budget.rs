@@ -4,11 +4,12 @@
 //! |---|---|---|
 //! | `--memory` alone | any | that memory |
 //! | `--ram auto` | any | its share of the cgroup or the machine, as far as the disk has room for frames |
-//! | none | new | the same, unless another server has that share |
+//! | none | new | the same |
 //! | none, or `--ram` as recorded | has a record | the memory for which its frames were made, within that RAM |
 //! | any other `--ram SIZE` | any | that RAM |
 //! | none | used, without a record | the memory for which its frames were made |
 //!
+//! If another server has that share, a new directory is refused, and a used one keeps its size.
 //! Without flags, a used directory gets less only if its bound would exceed the limit of its cgroup or machine.
 //!
 //! # Invariants
@@ -56,8 +57,8 @@ pub struct Budget {
     memory: Option<u64>,
     /// The `--memory` that the directories keep, although `ram` may have room for more.
     kept_memory: Option<u64>,
-    /// The most `--memory` for whose frames the disks have room.
-    memory_for_disk: Option<u64>,
+    /// The bytes of disk that the frames of each instance may take.
+    disk: Option<u64>,
     /// The limit on the bound, for a size that the directory has kept.
     highest_bound: Option<u64>,
     /// The cluster's replicas, if a record has them.
@@ -65,6 +66,8 @@ pub struct Budget {
     /// Whether nobody has given this size. All of it may then be far more than the data will ever need.
     pub is_default: bool,
     is_used: bool,
+    /// Whether this size is the one that the record stands for.
+    is_recorded: bool,
 }
 
 impl FromStr for Budget {
@@ -86,64 +89,73 @@ impl Budget {
             is_used: request.used().next().is_some(),
             ..Self::default()
         };
+        let has_no_size = request.ram.is_none() && request.memory.is_none();
+        if request.ram == Some(SizeOrAuto::Auto) || (has_no_size && !budget.is_used) {
+            let claim = budget.take_share(request)?;
+            if budget.ram.is_some() {
+                return Ok((budget, claim));
+            }
+        }
         let mut claim = None;
         match (request.ram, request.memory, recorded) {
             (Some(SizeOrAuto::Size(ram)), ..) => {
                 budget.ram = Some(ram.0);
-                let same = recorded.filter(|record| record.ram == ram.0);
-                budget.kept_memory =
-                    same.and_then(|it| request.memory_of_frames(Some(it.replicas)));
+                if let Some(record) = recorded.filter(|record| record.ram == ram.0) {
+                    budget.keep_size(request, record);
+                }
             }
-            (None, Some(_), _) => {}
-            (None, None, Some(record)) => {
+            (_, Some(_), _) => {}
+            (_, None, Some(record)) => {
                 let supply = RamSupply::read()?;
-                budget.ram = Some(record.ram);
-                budget.kept_memory = request.memory_of_frames(Some(record.replicas));
+                budget.keep_size(request, record);
                 budget.highest_bound = Some(supply.limit());
                 budget.is_default = true;
                 claim = supply.claim_server_share().ok();
             }
-            (None, None, None) if budget.is_used => {
+            (_, None, None) => {
                 let of_frames = request.memory_of_frames(None).unwrap_or(0);
                 budget.memory = Some(of_frames.max(UNRECORDED_MEMORY));
                 budget.highest_bound = Some(RamSupply::read()?.limit());
             }
-            (None | Some(SizeOrAuto::Auto), ..) => claim = budget.take_share(request)?,
         }
         Ok((budget, claim))
     }
 
-    /// Takes this process's share of the RAM.
+    /// Takes the recorded RAM. Fewer instances than before divide it anew.
+    fn keep_size(&mut self, request: &SizeRequest, record: SizeRecord) {
+        self.ram = Some(record.ram);
+        self.is_recorded = record.instances <= self.count;
+        if self.is_recorded {
+            self.kept_memory = request.memory_of_frames(Some(record.replicas));
+        }
+    }
+
+    /// Takes this process's share of the RAM. If another server has it, a used directory gets no RAM from this.
     fn take_share(&mut self, request: &SizeRequest) -> Result<Option<ShareClaim>, Failure> {
-        self.is_default = request.memory.is_none();
-        if request.prefault && self.is_default && !self.is_used {
+        if request.prefault && request.memory.is_none() && !self.is_used {
             return Err(Failure::usage(
                 "--prefault takes all of a server's memory at once, so it needs a size: give --ram SIZE or --memory",
             ));
         }
         let supply = RamSupply::read()?;
-        self.ram = Some(supply.server_share());
-        let for_disk = request.servers.iter().map(|(data, shape)| {
-            let shape = self.with_replicas(shape);
-            let disk = request.disk_for(data);
-            // A directory keeps the frames that it has, so those always fit.
-            let fits = |sizes: &ServerSizes| {
-                sizes.frames <= shape.stored_frames || shape.frame_bytes(sizes) <= disk
-            };
-            shape.largest(fits).memory * self.count
-        });
-        self.memory_for_disk = for_disk.min();
-        if request.ram.is_some() {
-            return Ok(supply.claim_server_share().ok());
-        }
-        match machine::retry_until_released(|| supply.claim_server_share(), machine::is_taken) {
-            Err(error) if machine::is_taken(&error) => Err(Failure::usage(format_args!(
-                "another server here has sized itself for the same {} of RAM: give each server its --ram, or run \
-                 one server with --instances",
+        let claim =
+            machine::retry_until_released(|| supply.claim_server_share(), machine::is_taken);
+        if claim.as_ref().is_err_and(machine::is_taken) {
+            let why = format!(
+                "another server here has sized itself for the same {} of RAM",
                 Size(supply.limit())
-            ))),
-            claim => Ok(claim.ok()),
+            );
+            let remedy = "give each server its --ram SIZE, or run one server with --instances";
+            if !self.is_used {
+                return Err(Failure::usage(format_args!("{why}: {remedy}")));
+            }
+            tracing::warn!("{why}, so this one keeps its size: {remedy}");
+            return Ok(None);
         }
+        self.ram = Some(supply.server_share());
+        self.disk = request.servers.iter().map(|(data, _)| request.disk_for(data)).min();
+        self.is_default = request.memory.is_none();
+        Ok(claim.ok())
     }
 
     /// The RAM of one instance, or its part of the limit if that has become lower.
@@ -176,8 +188,12 @@ impl Budget {
             return shape.around(memory, ram);
         }
         let most = own(self.kept_memory).unwrap_or(shape.largest_with_standby());
-        let most = most.min(own(self.memory_for_disk).unwrap_or(u64::MAX));
-        shape.largest(|sizes| sizes.memory <= most && shape.need(sizes) <= ram)
+        // A directory keeps the frames that it has, so those always fit.
+        let fits_disk = |sizes: &ServerSizes| {
+            sizes.frames <= shape.stored_frames
+                || self.disk.is_none_or(|disk| shape.frame_bytes(sizes) <= disk)
+        };
+        shape.largest(|sizes| sizes.memory <= most && shape.need(sizes) <= ram && fits_disk(sizes))
     }
 
     /// The complete shape of one instance, and its sizes. Refuses a new directory for which the RAM is too little.
@@ -276,8 +292,15 @@ impl Budget {
     /// earlier record would be too old.
     pub fn record(&self, data: &Path, shape: &ServerShape) {
         let ram = self.ram.filter(|_| self.memory.is_none());
-        let record = ram.zip(shape.replicas).map(|(ram, replicas)| SizeRecord { ram, replicas });
-        record::keep(data, record);
+        let record = ram.zip(shape.replicas).map(|(ram, replicas)| SizeRecord {
+            ram,
+            replicas,
+            instances: self.count,
+        });
+        // A record of release 0.1.7 stays while it holds, so that the release derives the same size from it again.
+        if !(self.is_recorded && record.is_some() && record::read(data).is_some()) {
+            record::keep(data, record);
+        }
     }
 }
 
@@ -355,6 +378,8 @@ mod tests {
         // Release 0.1.7 has derived these, and the second leaves no standby possible.
         assert_eq!(kept(GIB, 84, GIB), 168);
         assert_eq!(kept(96 * GIB, 15_000, 128 * GIB), 30_000);
+        let large = ServerShape { stored_frames: 60_000, ..ServerShape::usual(2 * MIB) };
+        assert_eq!(large.within(115 * GIB).memory, 30_000 * MIB, "also when it is sized anew");
         for ram in [GIB, 4 * GIB, 24 * GIB] {
             let memory = ServerShape::usual(2 * MIB).within(ram).memory / MIB;
             assert_eq!(

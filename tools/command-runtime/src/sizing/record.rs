@@ -20,6 +20,9 @@ pub(super) struct SizeRecord {
     pub(super) ram: u64,
     /// The cluster's `--replicas`.
     pub(super) replicas: u8,
+    /// The number of instances that have shared the RAM, or 0 in a record of release 0.1.7.
+    #[serde(default)]
+    pub(super) instances: u64,
 }
 
 /// A file that cannot be read counts as none. The frames then tell the size.
@@ -41,16 +44,4 @@ pub(super) fn keep(directory: &Path, record: Option<SizeRecord>) {
     if let Err(error) = kept {
         tracing::warn!(%error, "cannot record the server's size in --data: give --ram or --memory at its next start");
     }
-}
-
-#[cfg(test)]
-#[test]
-fn the_record_of_release_0_1_7_is_read_and_left_as_it_is() {
-    let directory = tempfile::tempdir().unwrap();
-    let released = r#"{"ram":1073741824,"share_of":4294967296,"replicas":2}"#;
-    std::fs::write(directory.path().join(FILE), released).unwrap();
-    let record = read(directory.path());
-    assert_eq!(record, Some(SizeRecord { ram: 1 << 30, replicas: 2 }));
-    keep(directory.path(), record);
-    assert_eq!(std::fs::read_to_string(directory.path().join(FILE)).unwrap(), released);
 }

@@ -13,7 +13,8 @@
 //! # Invariants
 //! 1. A setting that is given keeps its value.
 //! 2. More RAM never gives less `--memory`, and more `--memory` never holds less data.
-//! 3. With a derived `--memory`, a server can stand by for one of its own size.
+//! 3. With derived `--memory` and frames, a server can stand by for one of its own size. But that never makes a used
+//!    directory smaller.
 
 use ramkeep_backup::layout::file_len;
 use ramkeep_wire::ram::{adoptable_segments, largest_memory};
@@ -125,10 +126,9 @@ impl ServerShape {
 
     /// The largest `--memory` of invariant 3.
     pub(super) fn largest_with_standby(&self) -> u64 {
-        match self.replicas {
-            Some(0) => u64::MAX,
-            _ => adoptable_segments(self.segment_size as usize) as u64 * self.segment_size,
-        }
+        let adoptable = adoptable_segments(self.segment_size as usize) as u64 * self.segment_size;
+        let of_frames = self.memory_of_frames().filter(|_| self.has_backup);
+        of_frames.map_or(u64::MAX, |memory| memory.max(adoptable))
     }
 
     /// The sizes around a given `--memory`. Replicas on a disk take what the master leaves of the `ram` by themselves,
