@@ -556,11 +556,18 @@ fn lent_replicas_give_way_beyond_the_room_until_their_master_crashes() {
     let loads = |machine: &mut Machine| machine.review(30, false).into_iter().sum::<usize>();
     assert_eq!(loads(&mut machine), 20 - 12);
     machine.leave_room_for(15);
-    assert_eq!(loads(&mut machine), 15 - 12);
+    machine.review(30, true);
+    assert_eq!(machine.resident(), 15);
     machine.backup.fence(MASTER);
     machine.sync();
     assert_eq!(loads(&mut machine), 30);
     assert_eq!(machine.resident(), 30);
+
+    let living = ServerId(MASTER.0 + 100);
+    machine.send(Segment::new(living, 1).grow(100), 0, OPEN | CLOSE);
+    assert!(machine.backup.lend(living, SegmentId(1)).is_none(), "the adoption needs the RAM");
+    machine.leave_room_for(100);
+    assert!(machine.backup.lend(living, SegmentId(1)).is_some());
 }
 
 #[test]

@@ -9,7 +9,10 @@
 //! 3. Loading and evicting change no byte. So either may still run when the frame is reused.
 //! 4. A replica that is lent to a standby is *pinned*, and stays, as far as the server has room. After a takeover it is
 //!    always pinned, because clients read it.
+//! 5. A server adopts one log at a time, and needs its RAM for that. So meanwhile, the replicas of living masters are
+//!    lent only if they are in RAM, and the server has plenty of it.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -61,6 +64,8 @@ pub(crate) struct Residency {
     pub(crate) max_resident: Option<usize>,
     /// The frames that fit into the RAM which the rest of the server leaves at present.
     pub(super) room: Option<usize>,
+    /// Whether replicas of a crashed master are lent.
+    pub(super) is_adopting: bool,
     /// The eviction queue, keyed by position. Each frame is due at its time.
     evictable: BTreeMap<u64, (FrameId, Micros)>,
     /// Each frame's position in `evictable`.
@@ -81,6 +86,7 @@ impl Residency {
             count: 0,
             max_resident: None,
             room: None,
+            is_adopting: false,
             evictable: BTreeMap::new(),
             queue_positions: BTreeMap::new(),
             wanted: VecDeque::new(),
@@ -128,17 +134,19 @@ impl Residency {
         }
     }
 
-    /// Pins a frame for a loan if there is room. If a new loan's frame is not in RAM, queues a load and returns false.
+    /// Pins a frame for a loan if there is room. Returns whether the frame may be lent. If a new loan's frame is not in
+    /// RAM, queues a load.
     pub(super) fn keep_for_loan(&mut self, frame: FrameId, is_renewal: bool) -> bool {
         match self.locations[frame.index()] {
             FrameLocation::Memory(_) => {
                 planted::hook!(EVICT_LENT_FRAME => return true);
-                if self.pinned.len() < self.max_pinned() {
+                let has_room = self.pins_against_room().is_lt();
+                if has_room {
                     self.pin(frame);
                 }
-                true
+                has_room || is_renewal || !self.is_adopting
             }
-            FrameLocation::Disk if !is_renewal => {
+            FrameLocation::Disk if !is_renewal && !self.is_adopting => {
                 self.wanted_later.push_back(frame);
                 self.set(frame, FrameLocation::Loading);
                 false
@@ -147,9 +155,12 @@ impl Residency {
         }
     }
 
-    fn max_pinned(&self) -> usize {
-        planted::hook!(PIN_BEYOND_ROOM => return usize::MAX);
-        self.room.map_or(usize::MAX, |room| room.saturating_sub(RECENT_FRAMES))
+    /// Compares the frames that cannot leave RAM with the room that they may take for the sake of followers.
+    fn pins_against_room(&self) -> Ordering {
+        planted::hook!(PIN_BEYOND_ROOM => return Ordering::Less);
+        let Some(room) = self.room else { return Ordering::Less };
+        let staying = self.count - self.evictable.len() + RECENT_FRAMES;
+        staying.cmp(&if self.is_adopting { room / 2 } else { room })
     }
 
     fn pin(&mut self, frame: FrameId) {
@@ -159,14 +170,13 @@ impl Residency {
 
     /// Pins or unpins an immutable, synced replica, as the present room allows.
     pub(super) fn review_pin(&mut self, now: Micros, frame: FrameId, borrower: Borrower) {
-        match borrower {
-            Borrower::Adopter => self.pin(frame),
-            Borrower::Follower if self.pinned.len() < self.max_pinned() => self.pin(frame),
-            Borrower::Follower if self.pinned.len() > self.max_pinned() => {
+        match (borrower, self.pins_against_room()) {
+            (Borrower::Adopter, _) | (Borrower::Follower, Ordering::Less) => self.pin(frame),
+            (Borrower::Follower, Ordering::Greater) => {
                 self.pinned.remove(&frame);
                 self.mark_evictable(now, frame);
             }
-            Borrower::Follower | Borrower::Nobody => {}
+            (Borrower::Follower, Ordering::Equal) | (Borrower::Nobody, _) => {}
         }
     }
 
@@ -245,7 +255,9 @@ impl Residency {
     }
 
     pub(crate) fn poll_load(&mut self) -> Option<FrameId> {
-        self.wanted.pop_front().or_else(|| self.wanted_later.pop_front())
+        // A loaded frame stays for a while, so the loads of a whole log would exceed the room.
+        let may_wait = self.is_over_limit();
+        self.wanted.pop_front().or_else(|| self.wanted_later.pop_front_if(|_| !may_wait))
     }
 
     pub(crate) fn loaded(&mut self, now: Micros, frame: FrameId, was_read: bool) {

@@ -19,7 +19,7 @@ use super::residency::Borrower;
 use crate::core::Backup;
 use crate::frames::FrameId;
 use crate::replica::ReplicaName;
-use crate::replicas::ALL_NAMES;
+use crate::replicas::{ALL_NAMES, names_of};
 use crate::store::FrameStore;
 
 /// The time between two steps of a sweep.
@@ -50,7 +50,8 @@ impl<S: FrameStore> Backup<S> {
     /// [`REVIEW_INTERVAL`] if there is none.
     pub fn poll_review(&mut self, now: Micros) -> Option<Review> {
         // Nothing can be loaded from a failed disk.
-        let sweep = &mut self.storage.disk.as_mut().filter(|disk| !disk.has_failed())?.sweep;
+        let disk = self.storage.disk.as_mut().filter(|disk| !disk.has_failed())?;
+        let sweep = &mut disk.sweep;
         if now >= sweep.next_step {
             if sweep.unreviewed.is_empty() {
                 sweep.unreviewed.extend(self.replicas.frames(ALL_NAMES).map(|(name, _)| name));
@@ -58,6 +59,10 @@ impl<S: FrameStore> Backup<S> {
             }
             sweep.left_in_step = sweep.per_step;
             sweep.next_step = now + REVIEW_INTERVAL;
+            let mut of_crashed =
+                self.masters.fenced().flat_map(|master| self.replicas.frames(names_of(master)));
+            disk.residency.is_adopting =
+                of_crashed.any(|(_, frame)| self.storage.frames.store.is_lent(frame.0));
         }
         loop {
             let sweep = &mut self.disk_mut()?.sweep;
