@@ -12,7 +12,8 @@ use ramkeep_cluster::blocking::Supervised;
 
 use crate::footprint::{VALUE_BYTES, write_keys};
 
-const LIMITS: [u64; 2] = [1 << 30, 4 << 30];
+/// The RAM of each container.
+const LIMIT: u64 = 1 << 30;
 /// The objects from which the leader computes the headroom.
 const SAMPLE: u64 = 1_000_000;
 /// The cluster is filled to this percentage of its headroom, as in the tables of `docs/sizing.md`.
@@ -20,19 +21,16 @@ const FILLED_PERCENT: u64 = 94;
 
 pub(crate) fn run(disk: &Path) -> BenchResult<()> {
     print_head("RAM of each container | ramkeep, objects | redis, objects | ratio");
-    for limit in LIMITS {
-        let cgroups = (0..3).map(|_| Cgroup::new(limit)).collect::<Result<Vec<_>, _>>();
-        let cgroups =
-            cgroups.map_err(|error| format!("cannot make cgroups without root: {error}"))?;
-        let held = [in_ramkeep(disk, &cgroups)?, in_redis(limit, &cgroups)?].map(|it| it as f64);
-        for cgroup in &cgroups {
-            if cgroup.kills()? > 0 {
-                return Err("a process was killed for lack of memory".into());
-            }
+    let cgroups = (0..3).map(|_| Cgroup::new(LIMIT)).collect::<Result<Vec<_>, _>>();
+    let cgroups = cgroups.map_err(|error| format!("cannot make cgroups without root: {error}"))?;
+    let held = [in_ramkeep(disk, &cgroups)?, in_redis(&cgroups)?].map(|objects| objects as f64);
+    for cgroup in &cgroups {
+        if cgroup.kills()? > 0 {
+            return Err("a process was killed for lack of memory".into());
         }
-        let ratio = held[0] / held[1];
-        println!("| {} GiB | {} | {ratio:.2} |", limit >> 30, held.map(short).join(" | "));
     }
+    let ratio = held[0] / held[1];
+    println!("| {} GiB | {} | {ratio:.2} |", LIMIT >> 30, held.map(short).join(" | "));
     Ok(())
 }
 
@@ -49,7 +47,8 @@ fn in_ramkeep(disk: &Path, cgroups: &[Cgroup]) -> BenchResult<u64> {
     let cluster = format!("--coordinators {}", coordinator.announcement()?.address);
     let mut servers = Vec::new();
     for (number, cgroup) in cgroups.iter().enumerate() {
-        let server = member(format!("server {cluster} --data {data}/{number}"))?;
+        // The containers stand for machines.
+        let server = member(format!("server {cluster} --domain m{number} --data {data}/{number}"))?;
         servers.push(Supervised::start(&mut cgroup.run(&server))?.killed_on_drop());
     }
     let whole = format!("status --wait-whole --servers 3 {cluster}");
@@ -68,11 +67,11 @@ fn in_ramkeep(disk: &Path, cgroups: &[Cgroup]) -> BenchResult<u64> {
     Ok(objects)
 }
 
-fn in_redis(limit: u64, cgroups: &[Cgroup]) -> BenchResult<u64> {
+fn in_redis(cgroups: &[Cgroup]) -> BenchResult<u64> {
     let (primary, nodes) = redis::start()?;
     for (node, cgroup) in nodes.iter().zip(cgroups) {
         cgroup.add(node.process.pid())?;
-        node.until(&format!("CONFIG SET maxmemory {}", limit / 4 * 3), "+OK")?;
+        node.until(&format!("CONFIG SET maxmemory {}", LIMIT / 4 * 3), "+OK")?;
     }
     match write_keys(primary, u64::MAX) {
         Err(error) if error.to_string().contains("OOM") => {}

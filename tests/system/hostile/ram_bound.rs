@@ -115,7 +115,8 @@ impl LimitedCluster {
 
     /// The command of a server without any setting of size, in the cgroup with its number.
     fn without_size(&self, number: usize, directory: &str) -> Command {
-        let line = format!("server --coordinators {}", self.coordinator.member.address);
+        let address = &self.coordinator.member.address;
+        let line = format!("server --coordinators {address} --domain m{number}");
         let mut command = member_command(&self.binary, &line, &self.data.path().join(directory));
         if self.has_tls {
             command.arg("--certificate").arg(self.data.path().join(format!("s{number}")));
