@@ -533,6 +533,12 @@ fn a_lent_replica_that_the_kernel_has_dropped_is_loaded_again() {
     assert_eq!(machine.review(5, false), [0, 0, 0, 1, 1]);
     assert_eq!(machine.resident(), 2);
 
+    // The loads pause if the kernel takes those pages too, and the report stays true.
+    assert_eq!(machine.review(15, false).into_iter().sum::<usize>(), 2);
+    assert_eq!(machine.resident(), 0);
+    machine.now = machine.now + 60 * SECOND;
+    assert_eq!(machine.review(5, false).into_iter().sum::<usize>(), 2);
+
     // A restart leaves the replicas in the page cache.
     drop(loans);
     let mut machine = machine.restart();

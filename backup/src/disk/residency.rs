@@ -180,28 +180,26 @@ impl Residency {
         }
     }
 
-    /// Corrects the location of an immutable, synced replica by what the kernel has in RAM. Returns whether that
-    /// has queued a load.
+    /// Corrects the location of an immutable, synced replica by what the kernel has in RAM. Returns whether the replica
+    /// is pinned, but needs a [load](Self::load_again).
     pub(super) fn correct(&mut self, now: Micros, frame: FrameId, is_in_ram: bool) -> bool {
-        match (self.locations[frame.index()], is_in_ram) {
-            (FrameLocation::Loading, _) | (FrameLocation::Memory(_), true) => {}
-            (FrameLocation::Disk | FrameLocation::Unreadable, true) => {
-                self.mark_resident(frame);
-                self.mark_evictable(now, frame);
-            }
-            (_, false) if self.pinned.contains(&frame) => {
-                planted::hook!(TRUST_LENT_PAGES => return false);
-                self.wanted.push_back(frame);
-                self.set(frame, FrameLocation::Loading);
-                return true;
-            }
-            (FrameLocation::Memory(_), false) => {
-                self.remove_evictable(frame);
-                self.set(frame, FrameLocation::Disk);
-            }
-            (FrameLocation::Disk | FrameLocation::Unreadable, false) => {}
+        if self.locations[frame.index()] == FrameLocation::Loading {
+            return false;
         }
-        false
+        if is_in_ram && !self.is_resident(frame) {
+            self.mark_resident(frame);
+            self.mark_evictable(now, frame);
+        } else if !is_in_ram && self.is_resident(frame) {
+            self.remove_evictable(frame);
+            self.set(frame, FrameLocation::Disk);
+        }
+        planted::hook!(TRUST_LENT_PAGES => return false);
+        !is_in_ram && self.pinned.contains(&frame)
+    }
+
+    pub(super) fn load_again(&mut self, frame: FrameId) {
+        self.wanted.push_back(frame);
+        self.set(frame, FrameLocation::Loading);
     }
 
     pub(crate) fn pinned(&self) -> &BTreeSet<FrameId> {

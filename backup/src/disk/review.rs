@@ -8,8 +8,9 @@
 //! adopt one and stand by for another.
 //!
 //! # Invariants
-//! 1. While its master lives, at most one replica is loaded again in each [`REVIEW_INTERVAL`]. If other programs take the
-//!    RAM, those loads never end, and must leave the disk to the syncs.
+//! 1. While its master lives, at most one replica is loaded again in each [`REVIEW_INTERVAL`], which leaves the disk to
+//!    the syncs.
+//! 2. If other programs take the RAM, each load only pushes another replica out. Those loads then pause.
 
 use std::time::Duration;
 
@@ -24,8 +25,10 @@ use crate::store::FrameStore;
 
 /// The time between two steps of a sweep.
 pub const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
-/// The steps of a sweep that finds nothing to load.
+/// The most steps of a sweep.
 const STEPS_PER_SWEEP: usize = 50;
+/// How long the loads pause if they have not helped.
+const LOAD_PAUSE: Duration = Duration::from_mins(1);
 
 /// The question whether all of a replica is in RAM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,47 @@ pub(super) struct Sweep {
     per_step: usize,
     left_in_step: usize,
     next_step: Micros,
+    next_load: Micros,
+    losses: Losses,
+    previous_losses: Losses,
+}
+
+/// The pinned replicas of living masters that one sweep has not found in RAM, and how many of them it has loaded.
+#[derive(Clone, Copy, Debug, Default)]
+struct Losses {
+    missing: usize,
+    loaded: usize,
+}
+
+impl Sweep {
+    /// Begins the next sweep. Pauses the loads if most of those of the last sweep but one were in vain.
+    fn begin(&mut self, now: Micros, names: impl Iterator<Item = ReplicaName>) {
+        self.unreviewed.extend(names);
+        self.per_step = self.unreviewed.len().div_ceil(STEPS_PER_SWEEP);
+        let last = std::mem::take(&mut self.losses);
+        let before = std::mem::replace(&mut self.previous_losses, last);
+        let is_paused = self.next_load > now + REVIEW_INTERVAL;
+        if !is_paused && before.loaded > 0 && 2 * last.missing + before.loaded > 2 * before.missing
+        {
+            tracing::warn!(
+                replicas = last.missing,
+                "the kernel keeps taking a standby's replicas out of RAM, so a takeover would be slow: give this \
+                 server more RAM, or stop what else uses it"
+            );
+            self.next_load = now + LOAD_PAUSE;
+        }
+    }
+
+    /// Counts a missing replica, and returns whether to load it.
+    fn loads_missing(&mut self, now: Micros) -> bool {
+        self.losses.missing += 1;
+        let is_due = now >= self.next_load;
+        if is_due {
+            self.losses.loaded += 1;
+            self.next_load = now + REVIEW_INTERVAL;
+        }
+        is_due
+    }
 }
 
 impl<S: FrameStore> Backup<S> {
@@ -54,8 +98,7 @@ impl<S: FrameStore> Backup<S> {
         let sweep = &mut disk.sweep;
         if now >= sweep.next_step {
             if sweep.unreviewed.is_empty() {
-                sweep.unreviewed.extend(self.replicas.frames(ALL_NAMES).map(|(name, _)| name));
-                sweep.per_step = sweep.unreviewed.len().div_ceil(STEPS_PER_SWEEP);
+                sweep.begin(now, self.replicas.frames(ALL_NAMES).map(|(name, _)| name));
             }
             sweep.left_in_step = sweep.per_step;
             sweep.next_step = now + REVIEW_INTERVAL;
@@ -87,8 +130,10 @@ impl<S: FrameStore> Backup<S> {
         };
         let Some(disk) = self.disk_mut() else { return };
         disk.residency.review_pin(now, review.frame, borrower);
-        if disk.residency.correct(now, review.frame, is_in_ram) && borrower != Borrower::Adopter {
-            disk.sweep.left_in_step = 0;
+        if disk.residency.correct(now, review.frame, is_in_ram)
+            && (borrower == Borrower::Adopter || disk.sweep.loads_missing(now))
+        {
+            disk.residency.load_again(review.frame);
         }
     }
 
