@@ -406,6 +406,17 @@ impl Dispatcher {
         }
     }
 
+    /// Whether `server` owes the answer to a mutation, and owes only answers for tables that are gone. Nobody else could
+    /// tell whether that mutation has run, and no other operation could be resent.
+    pub(super) fn needs_last_answers(&self, server: ServerId, cluster: &KnownCluster) -> bool {
+        let slots = (0..self.slots.high_water()).map(|index| self.slots.at(index).1);
+        let mut owed =
+            slots.filter(|slot| slot.owed_by == Some(server) && slot.phase == OperationPhase::Sent);
+        owed.clone().any(|slot| slot.op.mutates())
+            && owed
+                .all(|slot| matches!(cluster.routes().route(slot.table, slot.hash), Route::NoTable))
+    }
+
     /// Resends the operations that were unanswered when the connection to `server` closed.
     pub(super) fn resend_unanswered(
         &mut self,

@@ -34,13 +34,17 @@ pub(super) struct ServerQueues {
 }
 
 impl ServerQueues {
-    /// Adds the servers that joined the map. Returns those that left, which the caller must remove.
+    /// Adds the servers that joined the map. Returns those that left. They get no further operations, and the caller
+    /// removes them.
     pub(super) fn follow_map(&mut self, routes: &Routes) -> Vec<ServerId> {
         let listed = routes.addresses();
         for server in listed.keys() {
             self.servers.entry(*server).or_default();
         }
-        self.servers.keys().copied().filter(|server| !listed.contains_key(server)).collect()
+        for (server, known) in &mut self.servers {
+            known.has_left = !listed.contains_key(server);
+        }
+        self.servers.iter().filter(|(_, known)| known.has_left).map(|(server, _)| *server).collect()
     }
 
     pub(super) fn remove(&mut self, server: ServerId) {
@@ -87,7 +91,8 @@ impl ServerQueues {
         slots: &mut Slots,
         routes: &Routes,
     ) -> bool {
-        let (Some(known), Some(slot)) = (self.servers.get_mut(&server), slots.get_mut(op)) else {
+        let known = self.servers.get_mut(&server).filter(|known| !known.has_left);
+        let (Some(known), Some(slot)) = (known, slots.get_mut(op)) else {
             return false;
         };
         slot.phase = OperationPhase::Queued(server);
@@ -290,6 +295,8 @@ fn request_header(server: ServerId, correlation: u64) -> Header {
 /// A server of the map.
 #[derive(Debug, Default)]
 struct KnownServer {
+    /// Whether the map no longer has the server's addresses. Its connection stays only for the answers that it owes.
+    has_left: bool,
     is_connecting: bool,
     /// The end of the backoff after a broken connection or a full send buffer.
     paused_until: Option<Micros>,
@@ -317,6 +324,7 @@ impl KnownServer {
     fn is_ready(&self) -> bool {
         self.paused_until.is_none()
             && !self.is_connecting
+            && !self.has_left
             && (!self.queue.is_empty() || self.pacing.has_due_read())
             && self.in_flight < MAX_IN_FLIGHT_ITEMS
     }

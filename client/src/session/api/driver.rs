@@ -353,6 +353,10 @@ impl<L: Clone> ClientSession<L> {
     /// Forgets the servers that left the map, and routes the pending operations again.
     fn follow_map(&mut self, now: Micros) {
         for server in self.dispatcher.servers_mut().follow_map(self.cluster.routes()) {
+            // A living server leaves the map too, when its last table is dropped or replaced.
+            if self.dispatcher.needs_last_answers(server, &self.cluster) {
+                continue;
+            }
             let target = Target::Server(server);
             let reason = "the server left the cluster";
             if self.connections.up().contains_key(&target) && self.expects(target) {

@@ -433,6 +433,39 @@ fn a_server_that_left_the_map_is_forgotten() {
 }
 
 #[test]
+fn a_server_that_leaves_the_map_with_its_table_still_answers_a_write() {
+    for answers in [true, false] {
+        let mut bench = Bench::new();
+        let key = key(false, 0);
+        let writing = bench.start(write(&key, b"v"));
+        let seen = bench.sent();
+        bench.session.refresh_map();
+        bench.drain();
+        let empty = |version| TabletMap {
+            tables: Vec::new(),
+            existing: Some(Vec::new()),
+            owners: Vec::new(),
+            ..map(version, ONE, TWO)
+        };
+        bench.answer_map(empty(2));
+        assert!(!bench.closed.contains(&Target::Server(ONE)));
+        if answers {
+            bench.respond(ONE, &[answer(seen[0].id, Status::WrongServer, 0, b"")]);
+        } else {
+            bench.break_link(Target::Server(ONE));
+        }
+        let result = (3..6).find_map(|version| {
+            bench.pass(Duration::from_millis(50));
+            bench.answer_map(empty(version));
+            bench.result(writing)
+        });
+        let expected = if answers { Error::TableNotFound } else { MAYBE_APPLIED };
+        assert_eq!(result, Some(Err(expected)));
+        assert!(!answers || bench.closed.contains(&Target::Server(ONE)));
+    }
+}
+
+#[test]
 fn a_server_that_owes_answers_for_long_has_the_map_asked_for() {
     let mut bench = Bench::new();
     let key = key(false, 0);
