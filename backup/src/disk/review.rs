@@ -68,6 +68,7 @@ impl Sweep {
         let is_paused = self.next_load > now + REVIEW_INTERVAL;
         if !is_paused && before.loaded > 0 && 2 * last.missing + before.loaded > 2 * before.missing
         {
+            #[cfg(feature = "shell")]
             tracing::warn!(
                 replicas = last.missing,
                 "the kernel keeps taking a standby's replicas out of RAM, so a takeover would be slow: give this \
