@@ -437,10 +437,10 @@ impl<S: FrameStore> Frames<S> {
         is_allocated
     }
 
-    /// Copies bytes to `offset` of a frame's contents.
+    /// Copies bytes to `offset` of a frame's contents, which must be the end of its replica.
     #[inline]
     pub fn put(&mut self, frame: FrameId, offset: u32, bytes: &[u8]) {
-        self.store.write(Area::Frame(frame.0), HEADER + offset as usize, bytes);
+        self.store.append(frame.0, HEADER + offset as usize, bytes);
     }
 
     /// Makes `certified` the state of a frame whose bytes have been put.

@@ -191,6 +191,13 @@ impl FrameStore for MappedStore {
     }
 
     #[inline]
+    fn append(&mut self, frame: u32, offset: usize, bytes: &[u8]) {
+        let is_prepared = self.is_prepared(frame);
+        let region = self.region(Area::Frame(frame));
+        if is_prepared { region.write(offset, bytes) } else { region.append(offset, bytes) }
+    }
+
+    #[inline]
     fn store_release(&mut self, area: Area, offset: usize, value: u64) {
         self.region(area).store_u64_release(offset, value);
     }

@@ -19,6 +19,7 @@
 //! because a killed process unmaps its memory before it closes its sockets.
 //!
 //! # Limits
+//! - No frame is prepared while the server's RAM is full, so writes then wait for fresh pages.
 //! - Huge pages are used only where normal pages have 4 KiB.
 //! - While a recovery waits for an operator, its backups prepare no extra frames.
 
@@ -158,6 +159,11 @@ impl Backup<MappedStore> {
     /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the
     /// backup holds a crashed master's log, the recovery needs the machine, and the stock waits.
     pub fn lend_spare(&mut self, wanted: usize) -> Option<Spare> {
+        // In full RAM, a prepared frame only pushes a replica out. And an evicted frame must first be zeroed, which
+        // stops all writes to the file.
+        if self.disk().is_some_and(|disk| disk.residency.is_nearly_full()) {
+            return None;
+        }
         let is_held = |master| self.replicas.current().range(names_of(master)).next().is_some();
         let resident = self.disk().and_then(|disk| disk.residency.max_resident);
         let wanted =

@@ -44,6 +44,11 @@ pub trait FrameStore {
     /// Copies `bytes` to `offset` of an area.
     fn write(&mut self, area: Area, offset: usize, bytes: &[u8]);
 
+    /// Copies `bytes` to `offset` of a frame, whose bytes behind them may change.
+    fn append(&mut self, frame: u32, offset: usize, bytes: &[u8]) {
+        self.write(Area::Frame(frame), offset, bytes);
+    }
+
     /// Stores a little-endian number, at a multiple of 8, after everything stored before.
     fn store_release(&mut self, area: Area, offset: usize, value: u64);
 

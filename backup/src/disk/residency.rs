@@ -278,6 +278,11 @@ impl Residency {
             || (exceeds(self.room) && self.evictable.len() > RECENT_FRAMES)
     }
 
+    /// Whether the frames take nearly all RAM that the server leaves them.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.room.is_some_and(|room| self.count + RECENT_FRAMES + room / 8 >= room)
+    }
+
     /// Whether a frame will be evicted in time, or when its loan has ended.
     pub(crate) fn has_evictions(&self) -> bool {
         let is_timed = self.max_resident.is_some();

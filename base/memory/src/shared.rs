@@ -397,6 +397,21 @@ impl Region {
         }
     }
 
+    /// Like [`write`](Self::write), but gives up the bytes behind `bytes` in their last page, if no earlier byte is in
+    /// that page. The kernel then need not read the page from the disk, as it must for a write of a part.
+    ///
+    /// # Panics
+    /// As `write`.
+    pub fn append(&mut self, offset: usize, bytes: &[u8]) {
+        let touched = pages::around(&(self.start + offset..self.start + offset + bytes.len()));
+        let last = touched.end.saturating_sub(pages::page_size());
+        let is_new = last >= self.start + offset && touched.end <= self.start + self.len;
+        if is_new && !bytes.is_empty() && self.is_on_disk() {
+            self.write(last - self.start, &vec![0; pages::page_size()]);
+        }
+        self.write(offset, bytes);
+    }
+
     /// Writes to the page cache, which the mapping shows. Returns false if the caller must copy the bytes
     /// instead. That copy meets the same error of the disk, and detaches the mapping.
     fn write_unmapped(&mut self, offset: usize, bytes: &[u8]) -> bool {

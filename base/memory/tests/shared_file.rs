@@ -198,3 +198,24 @@ fn lent_bytes_cannot_be_changed_or_taken_until_the_loan_ends() {
     drop(loan);
     assert!(file.region(0..8192).is_ok());
 }
+
+#[test]
+fn appends_keep_all_earlier_bytes_and_the_next_region() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let len = 300_000;
+    let file = SharedFile::open(&folder.path().join("frames"), 2 * len).unwrap();
+    let [mut region, mut next] = [0, len].map(|start| file.region(start..start + len).unwrap());
+    for stale in [&mut region, &mut next] {
+        stale.reserve().unwrap();
+        stale.fill(9);
+    }
+    file.sync().unwrap();
+    file.evict(0..2 * len);
+    let mut end = 0;
+    for part in [1, 4_095, 0, 100, 5_000, 70_000].into_iter().cycle().take(20) {
+        region.append(end, &vec![7; part]);
+        end += part;
+    }
+    region.append(end, &vec![7; len - end]);
+    assert!(region.iter().all(|byte| *byte == 7) && next.iter().all(|byte| *byte == 9));
+}
