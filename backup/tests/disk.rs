@@ -534,7 +534,7 @@ fn a_lent_replica_that_the_kernel_has_dropped_is_loaded_again() {
     assert_eq!(machine.resident(), 2);
 
     // The loads pause if the kernel takes those pages too, and the report stays true.
-    assert_eq!(machine.review(15, false).into_iter().sum::<usize>(), 2);
+    assert_eq!(machine.review(20, false).into_iter().sum::<usize>(), 4);
     assert_eq!(machine.resident(), 0);
     machine.now = machine.now + 60 * SECOND;
     assert_eq!(machine.review(5, false).into_iter().sum::<usize>(), 2);
@@ -545,6 +545,14 @@ fn a_lent_replica_that_the_kernel_has_dropped_is_loaded_again() {
     machine.sync();
     machine.review(5, true);
     assert_eq!(machine.resident(), 5);
+}
+
+#[test]
+fn one_loss_late_in_a_sweep_does_not_pause_the_loads() {
+    let mut machine = Machine::with_replicas(5);
+    let _loans = [1, 2, 3, 4, 5].map(|id| machine.backup.lend(MASTER, SegmentId(id)).unwrap());
+    machine.review(4, true);
+    assert_eq!(machine.review(11, false), [1; 11]);
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 const STEPS_PER_SWEEP: usize = 50;
 /// How long the loads pause if they have not helped.
 const LOAD_PAUSE: Duration = Duration::from_mins(1);
+/// One sweep proves nothing: if the kernel takes pages late in it, only the next sweep finds most of them missing.
+const MAX_VAIN_SWEEPS: u8 = 2;
 
 /// The question whether all of a replica is in RAM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub(super) struct Sweep {
     next_load: Micros,
     losses: Losses,
     previous_losses: Losses,
+    /// The sweeps in a row after whose loads about as many replicas were missing.
+    vain_sweeps: u8,
 }
 
 /// The pinned replicas of living masters that one sweep has not found in RAM, and how many of them it has loaded.
@@ -59,15 +63,17 @@ struct Losses {
 }
 
 impl Sweep {
-    /// Begins the next sweep. Pauses the loads if most of those of the last sweep but one were in vain.
+    /// Begins the next sweep. Pauses the loads if they keep being in vain.
     fn begin(&mut self, now: Micros, names: impl Iterator<Item = ReplicaName>) {
         self.unreviewed.extend(names);
         self.per_step = self.unreviewed.len().div_ceil(STEPS_PER_SWEEP);
         let last = std::mem::take(&mut self.losses);
         let before = std::mem::replace(&mut self.previous_losses, last);
         let is_paused = self.next_load > now + REVIEW_INTERVAL;
-        if !is_paused && before.loaded > 0 && 2 * last.missing + before.loaded > 2 * before.missing
-        {
+        let was_in_vain =
+            before.loaded > 0 && 2 * last.missing + before.loaded > 2 * before.missing;
+        self.vain_sweeps = if was_in_vain && !is_paused { self.vain_sweeps + 1 } else { 0 };
+        if self.vain_sweeps == MAX_VAIN_SWEEPS {
             #[cfg(feature = "shell")]
             tracing::warn!(
                 replicas = last.missing,
