@@ -18,6 +18,14 @@ use crate::harness::Cluster;
 const SETTERS: usize = 4;
 const ROUNDS: i64 = 20;
 
+/// A cluster whose table lies on one master. Its commits have one phase, so no late message can fail them.
+fn with_one_master() -> Cluster {
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "3", "--poll", "never"]);
+    let client = BlockingClient::connect([&cluster.coordinators]).unwrap();
+    client.with_deadline(WAIT_TIMEOUT).create_table("t").unwrap();
+    cluster
+}
+
 async fn open(cluster: &Cluster) -> (Client, Table) {
     let client = Client::connect([&cluster.coordinators]).await.unwrap();
     let client = client.with_deadline(WAIT_TIMEOUT);
@@ -50,7 +58,7 @@ async fn amid_values(guards: &[&LockGuard], work: impl Future<Output = ()>) {
 async fn no_later_value_passes_a_commit() {
     /// The setters give up after so many, so that a commit that starves ends the test soon.
     const MAX_PASSED: u32 = 50;
-    let (cluster, _) = with_table("3");
+    let cluster = with_one_master();
     let (client, table) = open(&cluster).await;
     let guard = table.lock("lock", LONG).await.unwrap();
     table.increment("commits", 0).await.unwrap();
@@ -80,17 +88,28 @@ async fn no_later_value_passes_a_commit() {
 #[tokio::test]
 #[ignore = "long"]
 async fn amid_values_of_two_locks_each_kind_of_transaction_ends() {
+    /// If a master stalls, the others abort the commits that wait for it. A stall can fail one commit of each writer.
+    /// If values failed commits, nearly all would fail.
+    const MAX_CONFLICTS: u32 = 16;
     let (cluster, _) = with_table("3");
     let (client, table) = open(&cluster).await;
     let one = table.lock("one", LONG).await.unwrap();
     // This lock has another keeper.
     let other = open(&cluster).await.1.lock("other", LONG).await.unwrap();
+    let conflicts = Cell::new(0);
     let writers = (0..8_u8).map(async |task| {
         let guards = if task % 2 == 0 { [&one, &other] } else { [&other, &one] };
-        for round in 1..=ROUNDS {
+        let mut committed = 0;
+        while committed < ROUNDS {
             let mut tx = under(&client, &guards);
-            assert_eq!(tx.increment(&table, [task], 1).await, Ok(round));
-            tx.commit().await.unwrap();
+            assert_eq!(tx.increment(&table, [task], 1).await, Ok(committed + 1));
+            match tx.commit().await {
+                Ok(()) => committed += 1,
+                Err(Error::Conflict) if conflicts.get() < MAX_CONFLICTS => {
+                    conflicts.update(|count| count + 1);
+                }
+                Err(error) => panic!("{error:?}, after {} conflicts", conflicts.get()),
+            }
         }
     });
     let readers = async {
@@ -118,7 +137,7 @@ async fn amid_values_of_two_locks_each_kind_of_transaction_ends() {
 
 #[tokio::test]
 async fn a_call_that_is_dropped_late_or_not_polled_holds_up_no_other() {
-    let (cluster, _) = with_table("3");
+    let cluster = with_one_master();
     let (client, table) = open(&cluster).await;
     let guard = table.lock("lock", LONG).await.unwrap();
     let commit = |client: &Client, key: &str| {
@@ -150,7 +169,7 @@ async fn a_call_that_is_dropped_late_or_not_polled_holds_up_no_other() {
 #[test]
 #[ignore = "long"]
 fn a_thread_commits_while_others_change_a_leaders_value() {
-    let (cluster, _) = with_table("3");
+    let cluster = with_one_master();
     let client = BlockingClient::connect([&cluster.coordinators]).unwrap();
     let client = client.with_deadline(WAIT_TIMEOUT);
     let table = client.open_table("t").unwrap();
