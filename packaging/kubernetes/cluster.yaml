@@ -122,5 +122,5 @@ spec:
     - metadata: {name: journal}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
     - metadata: {name: frames}
-      # Keep this at three times the server's memory limit. With less, the server cannot use all of that memory.
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 12Gi}}}
+      # Keep this at four times the server's memory limit. With less, the server cannot use all of that memory.
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Gi}}}

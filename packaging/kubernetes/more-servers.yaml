@@ -74,5 +74,5 @@ spec:
         - {name: server, secret: {secretName: ramkeep-server, defaultMode: 288}}
   volumeClaimTemplates:
     - metadata: {name: frames}
-      # Keep this at three times the server's memory limit. With less, the server cannot use all of that memory.
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 12Gi}}}
+      # Keep this at four times the server's memory limit. With less, the server cannot use all of that memory.
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Gi}}}

@@ -154,6 +154,7 @@ impl Members {
             prefault: false,
             scrub_every: SCRUB_INTERVAL,
             standby_from: Some(STANDBY_FROM),
+            planned_log: None,
         };
         let server =
             EmbeddedServer::start(options, &directory, self.geometry, &self.faults).await?;

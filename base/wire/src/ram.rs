@@ -16,6 +16,8 @@ const DIGEST_DIVISOR: usize = 2;
 const HEAD_FRONT_LEN: usize = 1 << 10;
 /// `1 / FREE_MARGIN_DIVISOR` of a log's capacity stays free, because cleaning a full log costs too much.
 pub const FREE_MARGIN_DIVISOR: u64 = 32;
+/// Under ordinary writes, the dead entries of a log take `1 / GARBAGE_DIVISOR` as much as its live ones.
+pub const GARBAGE_DIVISOR: u64 = 3;
 
 /// The bytes that a process may hold beside `--memory`, by their use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,12 +100,19 @@ pub fn adoptable_segments(size: usize) -> usize {
     (segment_limit(size) - OVERHEAD_SEGMENTS - 1) / 3
 }
 
+/// The part of `memory` that is left beside the heads and the cleaner's reserve.
+#[must_use]
+#[inline]
+pub fn beside_reserve(memory: u64, segment_size: u64) -> u64 {
+    memory.saturating_sub(OVERHEAD_SEGMENTS as u64 * segment_size)
+}
+
 /// The bytes of objects that fit into a log of so many `segments`, if one segment takes `each` bytes of them. The
 /// rest is the cleaner's reserve and a free margin.
 #[must_use]
 #[inline]
 pub fn log_capacity(segments: usize, each: usize) -> u64 {
-    let usable = segments.saturating_sub(OVERHEAD_SEGMENTS) as u64 * each as u64;
+    let usable = beside_reserve(segments as u64 * each as u64, each as u64);
     usable - usable / FREE_MARGIN_DIVISOR
 }
 
@@ -114,6 +123,15 @@ pub fn usable_memory(memory: u64, segment_size: u64) -> u64 {
     let size = segment_size as usize;
     let segments = (memory / segment_size).min(segment_limit(size) as u64) as usize;
     log_capacity(segments, size - segments * DIGEST_ITEM_LEN)
+}
+
+/// The data that fits into a *planned log* of these bytes, beside its dead entries.
+///
+/// A server's own log and the log that it stands by for share its RAM, and half of that RAM is the planned log.
+/// `--memory` can be larger, because a log may take the other half too once the cluster has lost a server.
+#[must_use]
+pub fn planned_data(planned_log: u64) -> u64 {
+    planned_log / (GARBAGE_DIVISOR + 1) * GARBAGE_DIVISOR
 }
 
 /// Whether segments that give `other` usable bytes instead of the `present` ones are worth a change.

@@ -15,7 +15,8 @@ pub const LATEST_RELEASE: &str = "0.1.7";
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// Adds drops that settle transactions, the record of accepted losses, and long members of Redis collections.
+    /// Adds drops that settle transactions, the record of accepted losses, long members of Redis collections, and
+    /// planned logs.
     pub const V20: Self = Self(20);
 
     /// The oldest version that this build speaks.

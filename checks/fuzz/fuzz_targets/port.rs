@@ -84,6 +84,7 @@ fn start() -> FuzzedServer {
         prefault: false,
         scrub_every: SCRUB_INTERVAL,
         standby_from: None,
+        planned_log: None,
     };
     let identity = Identity::new(None);
     let worker = pool.first_worker();

@@ -105,6 +105,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Indexes
         | Request::Heartbeat(_)
         | Request::HeartbeatWithAccount(..)
+        | Request::HeartbeatWithPlan(..)
         | Request::RecordEpoch { .. }
         | Request::Suspect { .. }
         | Request::OpenClientLease { .. }

@@ -101,6 +101,12 @@ impl FailureDetector {
         }
     }
 
+    pub(super) fn record_plan(&mut self, server: ServerId, planned_log: u64) {
+        if let Some(watch) = self.watch(server) {
+            watch.planned_log = Some(planned_log);
+        }
+    }
+
     /// Records that a server has this version of the server list. Returns whether that is news.
     pub(super) fn confirm_list(&mut self, server: ServerId, version: ListVersion) -> bool {
         let behind = self.watch(server).filter(|watch| watch.confirmed < version);
@@ -212,6 +218,10 @@ impl FailureDetector {
         self.watches.get(&server)?.account.as_ref()
     }
 
+    pub(super) fn planned_log(&self, server: ServerId) -> Option<u64> {
+        self.watches.get(&server)?.planned_log
+    }
+
     pub(super) fn version(&self, server: ServerId) -> Option<ProtocolVersion> {
         self.watches.get(&server)?.version
     }
@@ -285,6 +295,8 @@ pub(super) struct Liveness {
     heartbeat: Option<Heartbeat>,
     /// The memory of its master in that report.
     account: Option<MemoryAccount>,
+    /// Its [planned log](ramkeep_wire::ram::planned_data), if that is less than its memory.
+    planned_log: Option<u64>,
     /// The newest version that it speaks, once it has reported.
     version: Option<ProtocolVersion>,
     /// The newest server list that it is known to have.

@@ -50,7 +50,9 @@ pub(crate) fn check_sender(
     request: &Request,
 ) -> Result<(), Refused> {
     let sender = match request {
-        Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) => report.server,
+        Request::Heartbeat(report)
+        | Request::HeartbeatWithAccount(report, _)
+        | Request::HeartbeatWithPlan(report, ..) => report.server,
         Request::RecordEpoch { master, .. } => *master,
         Request::Suspect { by, .. }
         | Request::SilentPeers { by, .. }

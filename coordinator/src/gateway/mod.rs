@@ -276,7 +276,7 @@ impl Gateway {
             return Err(Refusal::Malformed(why));
         }
         // The end of this session will make the server a suspect, so the sender must be that server.
-        if let Request::Heartbeat(report) | Request::HeartbeatWithAccount(report, _) = &request
+        if let Some(report) = request.heartbeat()
             && check_sender(self.core.state(), header.from, &proved, &request).is_ok()
         {
             self.callers.set_server(session, report.server);

@@ -2,7 +2,8 @@
 
 use ramkeep_coordinator::limits::RESERVED_TABLETS;
 use ramkeep_wire::ServerId;
-use ramkeep_wire::coordinator::{Request, ShortageKind};
+use ramkeep_wire::coordinator::{Answer, Request, ShortageKind};
+use ramkeep_wire::memory::MemoryAccount;
 
 use super::recovery::{cast, die_too_large, is_lost};
 use super::world::*;
@@ -207,4 +208,31 @@ fn recoveries_leave_the_kept_tablets_to_those_that_must_cut() {
 
 planted::caught! {
     ramkeep_coordinator::mutants::ESTIMATE_AGAIN => only_the_first_try_goes_by_an_estimate,
+}
+
+#[test]
+fn the_forecast_and_the_headroom_end_where_a_log_outgrows_its_plan() {
+    const PLANNED_LOG: u64 = 4 << 20;
+    let (mut world, all, _) = cast();
+    world.run(300);
+    let mut with_data = |bytes| {
+        for server in all {
+            world.server(server).free = 1 << 30;
+            world.server(server).live = bytes;
+            let report = world.report(server);
+            let account = MemoryAccount::from_stats(&report.master.unwrap());
+            world.answer(Request::HeartbeatWithPlan(report, Box::new(account), PLANNED_LOG));
+        }
+        let Answer::Headroom(Some(headroom)) = world.answer(Request::Headroom) else { panic!() };
+        let shortages = world.status().shortages.into_iter();
+        let of_memory = shortages.filter(|shortage| shortage.kind == ShortageKind::Memory);
+        (headroom.memory >> 20, of_memory.map(|shortage| shortage.text).collect::<String>())
+    };
+    assert_eq!(with_data(2 << 20), (3, String::new()), "nearly 1 MiB more on each of four");
+    let (headroom, warning) = with_data(4 << 20);
+    assert_eq!(headroom, 0);
+    assert!(
+        warning.contains("takeover may be slow") && warning.contains("3 MiB more --ram"),
+        "{warning}"
+    );
 }

@@ -17,7 +17,7 @@
 //! # Invariants
 //! 1. Copying begins only when all remaining data fits in memory, and that memory is reserved (rule
 //!    `check-room-before-replay`). Until then the leader moves ranges away. If no move begins within
-//!    [`MOVE_TIMEOUT`], the master may evict sorted indexes to make room.
+//!    [`MOVE_TIMEOUT`], the master may evict sorted indexes, and push adopted pages out of RAM.
 //! 2. Copying pauses during an outgoing move, because a range that is frozen for a move must not change (rule
 //!    `stay-frozen-until-abort`).
 //! 3. A segment counts as copied only if each of its entries was verified.
@@ -33,7 +33,7 @@ use ramkeep_wire::{Micros, SegmentId};
 
 use crate::index::Reference;
 use crate::state::{AdoptedObject, CopyBuffer, DamagedLoan, LentReplica, Owned, RefusedOp};
-use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_with_indexes};
+use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_without_evicting};
 use crate::store::replay::{IndexGrowth, Replay, ReplayLead};
 
 /// Maximum entries and bytes copied under one hold of the writer's lock.
@@ -72,10 +72,10 @@ impl Absorber {
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
         let since = adoption.awaits_move.unwrap_or(now);
-        // At first the excess counts the sorted indexes as memory in use, so that a move makes the room.
-        // Evicting an index is the last resort, because all range queries on it then fail.
+        // At first the excess counts the sorted indexes and the adopted pages as memory in use, so that a move makes the
+        // room. Evicting them is the last resort, because range queries then fail, and reads wait for the disk.
         let excess = if now.since(since) < MOVE_TIMEOUT {
-            excess_with_indexes(&writer, &adoption.remainder)
+            excess_without_evicting(&writer, &adoption.remainder)
         } else {
             excess_of(&writer, &need)
         };

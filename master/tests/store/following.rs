@@ -131,6 +131,16 @@ fn heavy_overwrites_keep_a_log_within_the_room_of_its_backups() {
 }
 
 #[test]
+#[ignore = "long"]
+fn heavy_overwrites_keep_a_log_within_its_plan() {
+    let store = filled(true);
+    let room = live_segments(&store) * 7 / 4;
+    store.plan_log(Some(room as u64 * u64::from(SEGMENT) + store.stats().index));
+    let (longest, _) = overwrite_heavily(&store, BUDGET as usize);
+    assert!((room * 7 / 8..=room).contains(&longest), "{longest} of {room}");
+}
+
+#[test]
 fn a_log_that_does_not_follow_its_data_is_not_copied_while_it_has_room() {
     let store = filled(false);
     let longest = overwrite(&store, 2 * KEYS, |_| shrink(&store));

@@ -36,10 +36,9 @@ fn a_real_master_has_the_room_that_the_formulas_give() {
     assert!(error.abs() < segment_size_for(MEMORY).into(), "{error}");
 }
 
-/// The data that so many servers with this RAM hold, if those that remain after a loss are 80 % full.
-fn data_text(ram: u64, segment_size: u64, servers: u32) -> String {
-    let usable = usable_memory(ServerShape::usual(segment_size).within(ram).memory, segment_size);
-    let data = 0.8 * f64::from(servers - 1) * usable as f64 / GIB as f64;
+fn data_text(ram: u64, segment_size: u64, servers: u64) -> String {
+    let data =
+        ServerShape::usual(segment_size).data_that_survives(ram, servers) as f64 / GIB as f64;
     match data < 1.0 {
         true => format!("{:.0} MiB", data * 1024.0),
         false => format!("{data:.*} GiB", usize::from(data < 10.0)),

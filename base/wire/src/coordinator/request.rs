@@ -265,9 +265,22 @@ pub enum Request {
     },
     /// The directories of crashed backups that no live server has brought back.
     Directories,
+    /// [`Request::HeartbeatWithAccount`] of a master with a [planned log](crate::ram::planned_data), and its bytes.
+    HeartbeatWithPlan(Heartbeat, Box<MemoryAccount>, u64),
 }
 
 impl Request {
+    /// The report in any kind of heartbeat.
+    #[must_use]
+    pub fn heartbeat(&self) -> Option<&Heartbeat> {
+        match self {
+            Self::Heartbeat(report)
+            | Self::HeartbeatWithAccount(report, _)
+            | Self::HeartbeatWithPlan(report, ..) => Some(report),
+            _ => None,
+        }
+    }
+
     /// The lowest version that this build speaks, and that has this request.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
@@ -276,7 +289,8 @@ impl Request {
             | Self::Replace(_)
             | Self::LossRecords
             | Self::SetDirectory { .. }
-            | Self::Directories => ProtocolVersion::V20,
+            | Self::Directories
+            | Self::HeartbeatWithPlan(..) => ProtocolVersion::V20,
             _ => ProtocolVersion::OLDEST,
         }
     }
@@ -291,6 +305,7 @@ impl Request {
             | Self::EnlistAfter { .. }
             | Self::Heartbeat(_)
             | Self::HeartbeatWithAccount(..)
+            | Self::HeartbeatWithPlan(..)
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }
             | Self::SetDirectory { .. }

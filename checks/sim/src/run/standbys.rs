@@ -47,6 +47,9 @@ use crate::{faults, inspect};
 const MAX_FAILOVERS: u64 = 5;
 /// The most standbys that end during their takeovers.
 const MAX_SECOND_CRASHES: u32 = 3;
+/// The planned logs. The simulated logs are short, so only a small one makes a standby move adopted data away.
+const PLANNED_PERCENTS: [Option<u64>; 6] = [None, None, None, None, Some(10), Some(40)];
+const PLAN_STREAM: u64 = 199;
 /// The number of the client that writes the cold objects, which no other has.
 const COLD_CLIENT: u32 = 2_000_000;
 /// How many cold objects a run has, and the bytes of each value.
@@ -147,6 +150,7 @@ impl RunStandbys {
         let mut rng = options.standbys.then(|| Rng::new(options.seed).fork(99))?;
         let segment = u64::from(world.config.settings.segment_size);
         world.standby_from = Some(*rng.choose(&[0, 0, 0, segment / 4]));
+        world.planned_percent = *Rng::new(options.seed).fork(PLAN_STREAM).choose(&PLANNED_PERCENTS);
         Some(Self {
             failovers_left: rng.below(1..MAX_FAILOVERS + 1),
             second_crashes_left: MAX_SECOND_CRASHES,

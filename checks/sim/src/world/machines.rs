@@ -76,6 +76,7 @@ impl World {
             reconnect: self.config.reconnect,
             scrub_every: SCRUB_INTERVAL,
             standby_from: self.standby_from,
+            planned_log: self.planned_percent.map(|percent| memory / 100 * percent),
             restart_grace: self.restart_grace,
         };
         self.add(MachineRole::Server(config), address, disk, boot)

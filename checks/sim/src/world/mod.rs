@@ -201,6 +201,8 @@ pub struct World {
     pub may_degrade: bool,
     /// From how many live bytes the masters that are added have standbys, if at all.
     pub standby_from: Option<u64>,
+    /// Their planned log, in percent of their memory.
+    pub planned_percent: Option<u64>,
     /// How long standbys and their masters wait for a crashed server to restart.
     pub restart_grace: Duration,
     /// Kept where power failures may cut logs short.
@@ -247,6 +249,7 @@ impl World {
             balances: false,
             may_degrade: false,
             standby_from: None,
+            planned_percent: None,
             restart_grace: Duration::ZERO,
             ledger: None,
             departed: Vec::new(),

@@ -72,6 +72,10 @@ impl Coordinator {
             Request::HeartbeatWithAccount(report, account) => {
                 self.heartbeat(token, report, Some(*account), version);
             }
+            Request::HeartbeatWithPlan(report, account, planned_log) => {
+                self.leader.detector.record_plan(report.server, planned_log);
+                self.heartbeat(token, report, Some(*account), version);
+            }
             Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
             Request::SilentPeers { by, peers, needed } => {
                 self.silent_peers(token, by, &peers, needed);

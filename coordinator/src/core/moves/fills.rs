@@ -18,7 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::limits::{MOVE_RESERVE, OVERHEAD_SEGMENTS};
+use ramkeep_wire::limits::MOVE_RESERVE;
+use ramkeep_wire::ram::beside_reserve;
 
 use super::thresholds::{NEGLIGIBLE_MASTERS_DIVISOR, TARGET_RESERVE_DIVISOR, TIGHT_MEMORY_DIVISOR};
 use crate::core::view::LeaderView;
@@ -189,8 +190,7 @@ pub(in crate::core) fn master_shares(view: &LeaderView<'_>) -> Option<Vec<(Serve
 }
 
 fn capacity(state: &State, server: &Server) -> u64 {
-    let overhead = OVERHEAD_SEGMENTS as u64 * u64::from(state.segment_size());
-    server.memory.saturating_sub(overhead).max(1)
+    beside_reserve(server.memory, state.segment_size().into()).max(1)
 }
 
 /// The bytes of a master's `capacity` that moves may fill. The hash index takes at least one segment from the

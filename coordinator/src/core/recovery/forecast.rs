@@ -10,6 +10,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MasterStats, Shortage, ShortageKind};
 use ramkeep_wire::memory::MemoryAccount;
 use ramkeep_wire::plural;
+use ramkeep_wire::ram::planned_data;
 use ramkeep_wire::standby::{FREE_FOR_MOVES, lack_for_moves};
 
 use super::capacity::{UNKNOWN_CAPACITY, placeable};
@@ -19,6 +20,8 @@ use crate::core::view::LeaderView;
 
 /// Of added `--memory`, about two thirds is room for a takeover.
 const MEMORY_PER_ROOM: (u64, u64) = (3, 2);
+/// A byte of data takes about this much RAM, in two logs with their dead entries.
+const RAM_PER_DATA: u64 = 3;
 /// A restart needs `1 / RESTART_MARGIN_DIVISOR` more frames than its copy, because backups keep some for heads.
 const RESTART_MARGIN_DIVISOR: u64 = 4;
 /// A backup needs `1 / FREE_FRAMES_DIVISOR` of its frames free, or it refuses logs that grow.
@@ -175,9 +178,9 @@ impl<'a> AfterLoss<'a> {
     fn lack(&self, kind: ShortageKind, unit: LossUnit) -> Lack {
         match kind {
             ShortageKind::Memory if unit == LossUnit::Domain => {
-                self.memory().or_else(|| self.takeover())
+                self.memory().or_else(|| self.takeover()).or_else(|| self.standby_ram())
             }
-            ShortageKind::Memory => self.memory(),
+            ShortageKind::Memory => self.memory().or_else(|| self.standby_ram()),
             ShortageKind::Backups => self.backups(),
             ShortageKind::Frames => self.frames(),
         }
@@ -254,6 +257,21 @@ impl<'a> AfterLoss<'a> {
     fn takeover(&self) -> Lack {
         let effect = "the other servers are too full for a takeover, so its keys may be down until its logs are replayed";
         (self.lack_for_takeover() > 0).then(|| self.lack_of_memory(effect))
+    }
+
+    /// A lost master whose data has outgrown its planned log. The RAM of a server like it cannot hold two such logs.
+    fn standby_ram(&self) -> Lack {
+        let excess = |master: &ServerId| {
+            let planned = planned_data(self.view.detector.planned_log(*master)?);
+            self.view.account(*master)?.taken().checked_sub(planned)
+        };
+        let excess = self.gone.iter().filter_map(excess).max()?;
+        let ram = excess.saturating_mul(RAM_PER_DATA).div_ceil(1 << 20);
+        let text = format!(
+            "a takeover may be slow, because a standby's RAM has no room for two such logs: start another server, or \
+             give each server about {ram} MiB more --ram"
+        );
+        (excess > 0).then_some((excess, text))
     }
 
     fn backups(&self) -> Lack {

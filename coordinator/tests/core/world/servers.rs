@@ -332,7 +332,7 @@ impl World {
     }
 
     /// A server's current heartbeat.
-    pub(super) fn report(&self, server: ServerId) -> Heartbeat {
+    pub fn report(&self, server: ServerId) -> Heartbeat {
         match self.servers.get(&server) {
             Some(fake) => fake.report(server),
             None => Heartbeat { list: self.state().list_version(), ..Heartbeat::of(server) },

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Under heavy writes (`write_rate.rs`), copying costs more than RAM. The limit rises only as far as the
-//! backups have room for the longer log. Halving its minimum would save a sixth of the RAM, and cost about a
+//! backups' frames and the server's RAM have room for the longer log. Halving its minimum would save a sixth of the RAM, and cost about a
 //! twentieth of the throughput.
 //!
 //! Cleaning down to the limit for paused writes is called *packing*. Packing delays requests, so a short dip
@@ -21,7 +21,7 @@
 //! 1/64 of a segment a second. An idle master packs five segments a second. While clients send requests, it
 //! packs one segment in two seconds.
 //!
-//! No garbage limit applies during replays and snapshots, or with `--prefault`.
+//! No garbage limit applies during snapshots and most replays, or with `--prefault`.
 //!
 //! # Invariants
 //! 1. The limit only starts cleaning, and never refuses a write. The ceiling (`ceiling.rs`) slows down
@@ -32,13 +32,15 @@
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
+use ramkeep_wire::ram::GARBAGE_DIVISOR;
 
 use crate::log::Log;
 
 /// The limit while writes pause. Cleaning down to it is called *packing*.
 const WHILE_PAUSED: GarbageLimit = GarbageLimit { part: (1, 8), segments: 1, bytes: u64::MAX };
 /// The limit under writes. Uniform overwrites then copy about one byte per written byte.
-const WHILE_WRITING: GarbageLimit = GarbageLimit { part: (1, 3), segments: 16, bytes: 32 << 20 };
+const WHILE_WRITING: GarbageLimit =
+    GarbageLimit { part: (1, GARBAGE_DIVISOR), segments: 16, bytes: 32 << 20 };
 /// The limit under heavy writes. Uniform overwrites then copy about a seventh of a byte per written byte.
 const HEAVY_WRITING: GarbageLimit = GarbageLimit { part: (11, 8), segments: 48, bytes: 96 << 20 };
 
@@ -70,6 +72,8 @@ pub(crate) struct GarbageLimits {
     /// The length in bytes up to which the backups have room for this log. The leader sets it
     /// (`coordinator/src/core/growth.rs`).
     pub(crate) log_room: u64,
+    /// The length in bytes up to which this log leaves its RAM to the log that the server stands by for.
+    pub(crate) ram: Option<u64>,
     now: Micros,
     /// When writes were last heavy.
     heavy_at: Option<Micros>,
@@ -91,7 +95,7 @@ impl GarbageLimits {
     /// The segments that the log may have while clients write.
     pub(super) fn segments_under_writes(&self, log: &Log, live: u64) -> usize {
         // An eighth of the room is left for the ceiling, which lies above this limit.
-        let room = self.log_room / 8 * 7;
+        let room = self.log_room.min(self.ram.unwrap_or(u64::MAX)) / 8 * 7;
         let heavy = HEAVY_WRITING.log_bytes(log, live).min(room);
         let usual = WHILE_WRITING.log_bytes(log, live);
         let since_heavy = self.heavy_at.map_or(Duration::MAX, |at| self.now.since(at));

@@ -213,7 +213,7 @@ impl Cleaner {
         let is_elastic = writer.pace().is_elastic;
         let may_shrink = (goal.shrinks || is_elastic)
             && !store.is_exporting()
-            && !writer.replays().are_running();
+            && !writer.replays_lift_garbage_limit();
         if !is_needed && !may_shrink {
             return Cleaned::Idle;
         }

@@ -65,6 +65,11 @@ impl Store {
         self.writer().pace.is_elastic = true;
     }
 
+    /// Sets the [planned log](ramkeep_wire::ram::planned_data).
+    pub fn plan_log(&self, bytes: Option<u64>) {
+        self.writer().account.planned_log = bytes;
+    }
+
     /// Marks a segment's memory as corrupt, so that the cleaner does not relocate from it.
     pub fn mark_corrupt(&self, segment: SegmentId) {
         self.writer().log.mark_corrupt(segment);
@@ -180,7 +185,8 @@ impl Store {
 impl Writer {
     /// Samples the write rate, which decides whether the master is quiet. Updates the ceiling and the throttle.
     pub fn update_write_rate(&mut self, now: Micros) {
-        let may_shrink = !self.replays.are_running() && self.log.next_exported().is_none();
+        let may_shrink = !self.replays_lift_garbage_limit() && self.log.next_exported().is_none();
+        self.pace.garbage.ram = self.ram_for_segments();
         self.pace.update(now, &self.log, &self.account.cleaning, self.live_log_bytes(), may_shrink);
         self.review_pace(0);
     }

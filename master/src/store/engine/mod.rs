@@ -14,6 +14,7 @@ mod objects;
 mod observers;
 mod ownership;
 mod replays;
+mod shared_ram;
 mod side_memory;
 mod snapshot;
 mod sorted_memory;
@@ -58,7 +59,7 @@ use crate::store::cleaner::Cleaner;
 use snapshot::SnapshotFlags;
 use sweep::Sweep;
 
-pub(crate) use adoption::{excess_of, excess_with_indexes};
+pub(crate) use adoption::{excess_of, excess_without_evicting};
 pub(crate) use copying::{
     copy_adopted, copy_for_scan, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
     without_replaces,

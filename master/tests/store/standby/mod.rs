@@ -15,7 +15,7 @@ use ramkeep_wire::data::{Op, Status, TableUsage, UsageRequest};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::transaction::{Change, Decision};
 use ramkeep_wire::{
-    ClientId, KeyHash, LogPosition, SegmentId, SegmentKind, Spot, WallTime, postcards,
+    ClientId, KeyHash, LogPosition, Micros, SegmentId, SegmentKind, Spot, WallTime, postcards,
 };
 
 use super::calls::ONE;
@@ -264,6 +264,24 @@ fn a_dropped_table_ends_its_adoption_and_does_not_come_back() {
     assert!(standby.drop_tables(&[TABLE]));
     assert!(absorb_all(&standby));
     assert_eq!((standby.stats().objects, standby.table_bytes(TABLE)), (0, 0));
+}
+
+#[test]
+fn a_standby_whose_ram_is_full_of_adopted_segments_waits_for_moves_but_not_for_ever() {
+    let master = master();
+    (0..150).for_each(|key| drop(plain(&master, Op::Write, &[key], &[key; 200])));
+    let [roomy, tight] = [40, 8].map(|segments| {
+        let standby = take_over(&master, empty(45)).standby;
+        standby.plan_log(Some(segments * u64::from(SEGMENT)));
+        standby
+    });
+    assert!(absorb_all(&roomy));
+    assert!(!absorb_all(&tight));
+    assert!(tight.absorbing().is_some_and(|(_, progress)| progress.excess > 0));
+
+    tight.absorb(Micros(0) + Duration::from_secs(5));
+    assert!(absorb_all(&tight));
+    assert!((0..150).all(|key| plain(&tight, Op::Read, &[key], b"").value == [key; 200]));
 }
 
 #[test]

@@ -80,6 +80,7 @@ pub(super) struct Enlisted<S, C> {
     paths: WorkPaths,
     pub(super) stops: Stops,
     pub(super) standby_from: Option<u64>,
+    planned_log: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
     /// Whether this server has stopped serving of its own accord.
@@ -103,6 +104,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let renew = plane.as_ref().and_then(|plane| plane.master().renew_interval());
         if let Some(plane) = &plane {
             plane.master().set_restart_grace(config.restart_grace);
+            plane.master().store().plan_log(config.planned_log);
         }
         let links = OutboundRules {
             backoff: config.reconnect,
@@ -137,6 +139,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             paths: WorkPaths::new(),
             stops: Stops::default(),
             standby_from: config.standby_from,
+            planned_log: config.planned_log,
             has_claims: false,
             is_leaving: false,
             is_crashed: false,
@@ -381,11 +384,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.next_report = now + self.report_interval;
         self.claim_standbys(now, outbox);
         let report = self.heartbeat(resident);
-        let request = match self.master() {
-            Some(master) => {
-                Request::HeartbeatWithAccount(report, Box::new(master.store().memory_account()))
-            }
-            None => Request::Heartbeat(report),
+        let account = self.master().map(|master| Box::new(master.store().memory_account()));
+        let has_plans =
+            outbox.leader.conversation().peers().cluster_version() >= ProtocolVersion::V20;
+        let request = match (account, self.planned_log.filter(|_| has_plans)) {
+            (Some(account), Some(planned)) => Request::HeartbeatWithPlan(report, account, planned),
+            (Some(account), None) => Request::HeartbeatWithAccount(report, account),
+            (None, _) => Request::Heartbeat(report),
         };
         let until = Some(now + REQUEST_TIMEOUT);
         let asked = outbox.leader.ask(now, RequestPurpose::Report, request, until);

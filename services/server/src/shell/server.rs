@@ -51,6 +51,8 @@ pub struct ServerOptions {
     pub scrub_every: Duration,
     /// As in [`ServerConfig`].
     pub standby_from: Option<u64>,
+    /// As in [`ServerConfig`].
+    pub planned_log: Option<u64>,
     /// What the server checks of its cluster before it enlists.
     pub assumed: AssumedSettings,
 }
@@ -145,6 +147,7 @@ impl ServerShell {
             reconnect: RECONNECT_DELAY,
             scrub_every: options.scrub_every,
             standby_from: options.standby_from,
+            planned_log: options.planned_log,
             restart_grace: ramkeep_wire::standby::RESTART_GRACE,
         };
         let shared = backup.as_ref().map(BackupService::core);

@@ -123,6 +123,7 @@ impl Running {
             prefault: false,
             scrub_every: SCRUB_INTERVAL,
             standby_from: None,
+            planned_log: None,
         };
         let identity = Identity::new(None);
         let worker = pool.first_worker();

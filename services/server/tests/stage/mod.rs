@@ -145,6 +145,7 @@ impl Stage {
             reconnect: RECONNECT_DELAY,
             scrub_every: SCRUB_INTERVAL,
             standby_from: None,
+            planned_log: None,
             restart_grace: Duration::ZERO,
         };
         let settings = Settings {

@@ -6,7 +6,6 @@
 use std::time::Instant;
 
 use ramkeep_cluster::blocking::eventually_within;
-use ramkeep_wire::ram::usable_memory;
 
 use super::*;
 
@@ -46,8 +45,9 @@ impl FullCluster {
             cluster.servers.push(cluster.start_without_size(number));
         }
         let memory = cluster.memories()[0];
-        assert!(memory > limit * 3 / 10, "{memory}");
-        let data = (servers as u64 - 1) * usable_memory(memory, 2 * MIB) * 8 / 10;
+        let shape = ServerShape { has_tls, ..ServerShape::usual(2 * MIB) };
+        assert_eq!(memory, shape.within(limit).memory);
+        let data = shape.data_that_survives(limit, servers as u64);
         let keys = data / (BESIDE_VALUE + value_bytes);
         println!(
             "{servers} masters of {} MiB hold {} MiB in {keys} objects",

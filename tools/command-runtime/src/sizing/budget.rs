@@ -243,6 +243,11 @@ impl Budget {
         Some(ServerRam { total, beyond_bound: total - bound })
     }
 
+    /// The planned log of one instance, if that is less than its `--memory`.
+    pub fn planned_log(&self, shape: &ServerShape, sizes: &ServerSizes) -> Option<u64> {
+        shape.planned_log(sizes, self.present_ram()?)
+    }
+
     /// Says what was chosen for one instance.
     pub fn log(&self, shape: &ServerShape, sizes: &ServerSizes) {
         let [memory, wanted] = [sizes.memory, self.wanted(shape).memory].map(|bytes| bytes / MIB);

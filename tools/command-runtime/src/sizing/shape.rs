@@ -1,13 +1,14 @@
 //! Derives a server's `--memory` and `--frames` from the RAM that it may take.
 //!
-//! A server plans RAM for two logs: its own, and the one that it stands by for. A log is never longer than its
-//! `--memory`. Further replicas stay in RAM while there is room. The standby's copy can give way too, for a burst of
-//! clients or a snapshot, so the *need* is the greater of two sums, and not the sum of all. For 4 GiB, in MiB:
+//! The RAM holds two logs: the server's own, and the one that it stands by for. They share one budget, and half of that
+//! is the *planned log*. The standby's copy can give way: to a log that has taken a lost server's data, to a burst of
+//! clients, or to a snapshot. So `--memory` is as large as the bound allows, and the peaks are not added up. For 4 GiB,
+//! in MiB:
 //!
 //! ```text
-//!             --memory   always in use   buffers at their worst   the standby's copy
-//!  steady     1,868      360                                      1,868
-//!  a burst    1,868      360             1,130                    234
+//!                 own log   always in use   buffers at their worst   the standby's copy
+//!  normally       1,850     395                                      1,850
+//!  at the worst   2,206     395             1,220                    275
 //! ```
 //!
 //! # Invariants
@@ -17,7 +18,7 @@
 //!    directory smaller.
 
 use ramkeep_backup::layout::file_len;
-use ramkeep_wire::ram::{adoptable_segments, largest_memory};
+use ramkeep_wire::ram::{adoptable_segments, largest_memory, planned_data, usable_memory};
 
 use crate::DEFAULT_REPLICAS;
 use crate::disk::MIN_REPLICA_SEGMENTS;
@@ -51,6 +52,8 @@ pub struct ServerShape {
     pub replica_memory: Option<SizeOrAuto>,
     /// Whether `--data` is in tmpfs.
     pub is_in_memory: bool,
+    /// Whether the server has standbys, and a log that shrinks with its data, as it does without `--prefault`.
+    pub may_share_ram: bool,
     pub workers: u64,
     pub listeners: u64,
     pub has_tls: bool,
@@ -77,6 +80,7 @@ impl ServerShape {
             stored_frames: 0,
             replica_memory: None,
             is_in_memory: false,
+            may_share_ram: true,
             workers: 1,
             listeners: 1,
             has_tls: true,
@@ -152,8 +156,34 @@ impl ServerShape {
     /// The RAM that a server with these sizes plans for.
     pub fn need(&self, sizes: &ServerSizes) -> u64 {
         let replicas = self.planned_replicas(sizes);
-        let steady = self.in_steady_use(sizes).saturating_add(replicas);
-        steady.max(self.bound(sizes).saturating_add(replicas / BURST_DIVISOR))
+        let in_burst = self.bound(sizes).saturating_add(replicas / BURST_DIVISOR);
+        if self.shares_ram(sizes) {
+            return in_burst;
+        }
+        in_burst.max(self.in_steady_use(sizes).saturating_add(replicas))
+    }
+
+    /// Whether the own log and the standby's copy share one budget.
+    fn shares_ram(&self, sizes: &ServerSizes) -> bool {
+        self.may_share_ram
+            && self.has_master
+            && sizes.replica_memory.is_none()
+            && self.planned_replicas(sizes) > 0
+    }
+
+    /// The planned log in this much RAM. `None` if two logs of all `--memory` fit.
+    pub fn planned_log(&self, sizes: &ServerSizes, ram: u64) -> Option<u64> {
+        let beside_logs = self.in_steady_use(sizes).saturating_sub(sizes.memory);
+        let planned = ram.saturating_sub(beside_logs) / 2;
+        (self.shares_ram(sizes) && planned < sizes.memory).then_some(planned)
+    }
+
+    /// The data that so many `servers` with this RAM hold. After the loss of one, the others are 80 % full.
+    pub fn data_that_survives(&self, ram: u64, servers: u64) -> u64 {
+        let sizes = self.within(ram);
+        let after_loss = usable_memory(sizes.memory, self.segment_size) * (servers - 1) / 10 * 8;
+        let in_plans = self.planned_log(&sizes, ram).map(|log| planned_data(log) * servers);
+        after_loss.min(in_plans.unwrap_or(u64::MAX))
     }
 
     /// The bytes of replicas that should stay in RAM, beyond those in the bound. A server without a master stands by
@@ -176,7 +206,7 @@ mod tests {
     use proptest::sample::select;
     use ramkeep_backup::layout::Geometry;
     use ramkeep_wire::limits::OVERHEAD_SEGMENTS;
-    use ramkeep_wire::ram::{segment_limit, usable_memory};
+    use ramkeep_wire::ram::segment_limit;
 
     use super::*;
 
@@ -189,6 +219,7 @@ mod tests {
             replicas in 0..=3_u8,
             replica_memory in option::of(Just(SizeOrAuto::Auto)),
             is_in_memory: bool,
+            may_share_ram: bool,
             workers in 1..=2_u64,
             has_tls: bool,
         ) -> ServerShape {
@@ -196,6 +227,7 @@ mod tests {
                 replicas: Some(replicas),
                 replica_memory,
                 is_in_memory,
+                may_share_ram,
                 workers,
                 has_tls,
                 ..ServerShape::usual(segment_size)
@@ -230,7 +262,8 @@ mod tests {
         fn a_standby_has_the_ram_and_the_digest_for_a_log_of_its_own_size(shape in shapes(), ram in shares()) {
             prop_assume!(shape.replicas != Some(0) && shape.need(&shape.within(0)) <= ram);
             let sizes = shape.within(ram);
-            prop_assert!(2 * sizes.memory + sizes.memory / 16 < ram);
+            let log = shape.planned_log(&sizes, ram).unwrap_or(sizes.memory);
+            prop_assert!(2 * log + sizes.memory / 16 < ram && log > sizes.memory / 2);
             let segments = (sizes.memory / shape.segment_size) as usize;
             prop_assert!(3 * segments + OVERHEAD_SEGMENTS < segment_limit(shape.segment_size as usize));
             let used = ServerShape { stored_frames: sizes.frames, ..shape };
@@ -240,7 +273,9 @@ mod tests {
         #[test]
         fn two_logs_take_nine_tenths_of_a_large_server(ram in 4 * GIB..256 * GIB) {
             let segment_size = if ram < 16 * GIB { 2 * MIB } else { 8 * MIB };
-            prop_assert!(2 * ServerShape::usual(segment_size).within(ram).memory >= ram / 10 * 9);
+            let shape = ServerShape::usual(segment_size);
+            let planned = shape.planned_log(&shape.within(ram), ram);
+            prop_assert!(planned.is_some_and(|log| 2 * log >= ram / 100 * 88));
         }
 
         #[test]

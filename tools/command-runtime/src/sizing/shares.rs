@@ -5,8 +5,8 @@
 //! | RAM | a server | what it leaves | a front |
 //! |---|---|---|---|
 //! | 8 GiB | 6 GiB | a quarter | 2 GiB |
-//! | 16 GiB | 14 GiB | 2 GiB | 4 GiB |
-//! | 64 GiB | 57.6 GiB | a tenth | 16 GiB |
+//! | 16 GiB | 14 GiB | 2 GiB | 2.8 GiB |
+//! | 64 GiB | 57.6 GiB | a tenth | 11 GiB |
 //!
 //! A server and a front together exceed the RAM, but the server's replicas give way to the front.
 //!
@@ -28,8 +28,8 @@ use crate::machine::{self, CgroupLimit};
 const MIB: u64 = 1 << 20;
 /// A server leaves a quarter of a small machine, but no more than this until that is a tenth.
 const LEFT_OF_A_SMALL_MACHINE: u64 = 2 << 30;
-/// A front takes up to `1 / FRONT_DIVISOR` of RAM that it shares.
-const FRONT_DIVISOR: u64 = 4;
+/// A front takes at least `1 / MIN_FRONT_DIVISOR` of RAM that it shares, because a small machine may have no server.
+const MIN_FRONT_DIVISOR: u64 = 8;
 
 /// The limits on the RAM of this process.
 #[derive(Clone, Copy, Debug)]
@@ -77,9 +77,14 @@ impl RamSupply {
         (of_limit / MIB * MIB).min(server_share_of(self.installed))
     }
 
-    /// The most RAM of a front.
+    /// The most RAM of a front: what the bounds of a server and a coordinator leave.
     pub fn front_share(&self) -> u64 {
-        if self.is_own() { self.limit() } else { self.limit() / FRONT_DIVISOR }
+        if self.is_own() {
+            return self.limit();
+        }
+        let server = ServerShape::usual(self.segment_size().into());
+        let others = server.bound(&server.within(self.server_share())) + coordinator_bound(true);
+        self.limit().saturating_sub(others).max(self.limit() / MIN_FRONT_DIVISOR)
     }
 
     /// The segment size that suits a server with this supply.
@@ -145,12 +150,11 @@ mod tests {
     fn servers_without_settings_hold_this_much_and_survive_a_loss() {
         let survives = |supply: RamSupply, servers: u64| {
             let size = supply.segment_size().into();
-            let memory = ServerShape::usual(size).within(supply.server_share()).memory;
-            usable_memory(memory, size) * (servers - 1) / 10 * 8
+            ServerShape::usual(size).data_that_survives(supply.server_share(), servers)
         };
-        assert!(survives(RamSupply::of_machine(64 * GIB), 3) >= 40 * GIB);
-        assert!(survives(RamSupply::of_machine(64 * GIB), 10) >= 180 * GIB);
-        assert!(survives(cgroup(4 * GIB, true, 64 * GIB), 3) >= 2_714 * MIB);
+        assert!(survives(RamSupply::of_machine(64 * GIB), 3) >= 55 * GIB);
+        assert!(survives(RamSupply::of_machine(64 * GIB), 10) >= 200 * GIB);
+        assert!(survives(cgroup(4 * GIB, true, 64 * GIB), 3) >= 3_277 * MIB);
         assert!(survives(cgroup(GIB, true, 64 * GIB), 3) >= 490 * MIB);
     }
 
