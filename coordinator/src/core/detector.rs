@@ -295,7 +295,7 @@ pub(super) struct Liveness {
     heartbeat: Option<Heartbeat>,
     /// The memory of its master in that report.
     account: Option<MemoryAccount>,
-    /// Its [planned log](ramkeep_wire::ram::planned_data), if that is less than its memory.
+    /// Its [planned log](ramkeep_wire::ram::planned_data), if it has one.
     planned_log: Option<u64>,
     /// The newest version that it speaks, once it has reported.
     version: Option<ProtocolVersion>,

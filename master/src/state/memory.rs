@@ -44,7 +44,7 @@ pub(crate) fn charged_len(key_len: usize, entry_len: usize) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Account {
     budget: u64,
-    /// Half of the RAM for two logs, if that is less than the budget (`store/engine/shared_ram.rs`).
+    /// Half of the RAM for two logs, if the server has a limit of RAM (`store/engine/shared_ram.rs`).
     pub(crate) planned_log: Option<u64>,
     /// Space reserved for tombstones that will be longer than their objects' entries.
     pub(crate) reserved: u64,

@@ -208,7 +208,10 @@ impl SickTrial {
                 health.obstacles().all(|found| found.concern == Concern::ShortageAfterCrash)
                     && !status.shortages.is_empty()
                     && status.shortages.iter().all(|lack| lack.kind == ShortageKind::Memory);
-            self.rechecks = health.obstacles().all(|found| found.concern == Concern::Unproven);
+            let mut others =
+                health.obstacles().filter(|it| it.concern != Concern::ShortageAfterCrash);
+            self.rechecks =
+                !self.lacks_only_memory && others.all(|it| it.concern == Concern::Unproven);
             health.missing()
         });
         self.missing = missing.expect("the leader runs");

@@ -259,19 +259,26 @@ impl<'a> AfterLoss<'a> {
         (self.lack_for_takeover() > 0).then(|| self.lack_of_memory(effect))
     }
 
-    /// A lost master whose data has outgrown its planned log. The RAM of a server like it cannot hold two such logs.
+    /// Whether the data has outgrown the planned logs. Only the sums count, because a standby with little data of its
+    /// own has RAM for a long log.
     fn standby_ram(&self) -> Lack {
-        let excess = |master: &ServerId| {
-            let planned = planned_data(self.view.detector.planned_log(*master)?);
-            self.view.account(*master)?.taken().checked_sub(planned)
-        };
-        let excess = self.gone.iter().filter_map(excess).max()?;
-        let ram = excess.saturating_mul(RAM_PER_DATA).div_ceil(1 << 20);
+        let mut taken: u64 = 0;
+        let mut planned: u64 = 0;
+        let masters = Vec::from_iter(live_masters(&self.view));
+        for master in &masters {
+            let Some(account) = self.view.account(*master) else { continue };
+            let plan = self.view.detector.planned_log(*master).map(planned_data);
+            taken = taken.saturating_add(account.taken());
+            planned = planned
+                .saturating_add(plan.unwrap_or(account.taken().saturating_add(account.free)));
+        }
+        let excess = taken.checked_sub(planned).filter(|excess| *excess > 0)?;
+        let ram = (excess / masters.len() as u64).saturating_mul(RAM_PER_DATA).div_ceil(1 << 20);
         let text = format!(
-            "a takeover may be slow, because a standby's RAM has no room for two such logs: start another server, or \
-             give each server about {ram} MiB more --ram"
+            "a takeover may be slow, because the standbys lack the RAM for their masters' logs: start another server, \
+             or give each server about {ram} MiB more --ram"
         );
-        (excess > 0).then_some((excess, text))
+        Some((excess, text))
     }
 
     fn backups(&self) -> Lack {

@@ -110,7 +110,7 @@ pub struct ServerConfig {
     /// Bytes of live data from which the master has a standby. With `None` it has none, and the
     /// server stands by for no other.
     pub standby_from: Option<u64>,
-    /// The [planned log](ramkeep_wire::ram::planned_data), if it is less than `memory`.
+    /// The [planned log](ramkeep_wire::ram::planned_data), if the server has a limit of RAM.
     pub planned_log: Option<u64>,
     /// How long work that the restart of a crashed server would save waits for it.
     pub restart_grace: Duration,

@@ -243,7 +243,7 @@ impl Budget {
         Some(ServerRam { total, beyond_bound: total - bound })
     }
 
-    /// The planned log of one instance, if that is less than its `--memory`.
+    /// The planned log of one instance.
     pub fn planned_log(&self, shape: &ServerShape, sizes: &ServerSizes) -> Option<u64> {
         shape.planned_log(sizes, self.present_ram()?)
     }

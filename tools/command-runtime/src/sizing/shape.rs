@@ -171,11 +171,10 @@ impl ServerShape {
             && self.planned_replicas(sizes) > 0
     }
 
-    /// The planned log in this much RAM. `None` if two logs of all `--memory` fit.
+    /// The planned log in this much RAM. `None` unless the two logs share it.
     pub fn planned_log(&self, sizes: &ServerSizes, ram: u64) -> Option<u64> {
         let beside_logs = self.in_steady_use(sizes).saturating_sub(sizes.memory);
-        let planned = ram.saturating_sub(beside_logs) / 2;
-        (self.shares_ram(sizes) && planned < sizes.memory).then_some(planned)
+        self.shares_ram(sizes).then(|| ram.saturating_sub(beside_logs) / 2)
     }
 
     /// The data that so many `servers` with this RAM hold. After the loss of one, the others are 80 % full.
