@@ -33,7 +33,7 @@ use ramkeep_wire::{Micros, SegmentId};
 
 use crate::index::Reference;
 use crate::state::{AdoptedObject, CopyBuffer, DamagedLoan, LentReplica, Owned, RefusedOp};
-use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_without_evicting};
+use crate::store::engine::{Store, Writer, copy_adopted, excess_of, excess_with_indexes};
 use crate::store::replay::{IndexGrowth, Replay, ReplayLead};
 
 /// Maximum entries and bytes copied under one hold of the writer's lock.
@@ -75,7 +75,8 @@ impl Absorber {
         // At first the excess counts the sorted indexes and the adopted pages as memory in use, so that a move makes the
         // room. Evicting them is the last resort, because range queries then fail, and reads wait for the disk.
         let excess = if now.since(since) < MOVE_TIMEOUT {
-            excess_without_evicting(&writer, &adoption.remainder)
+            excess_with_indexes(&writer, &adoption.remainder)
+                .max(writer.excess_over_ram(&adoption.remainder))
         } else {
             excess_of(&writer, &need)
         };

@@ -110,7 +110,7 @@ impl Store {
         let all = Remainder::whole(size);
         let writer = self.writer();
         let may_adopt = writer.adoptions.may_adopt(&writer.log, segments);
-        may_adopt.then(|| excess_without_evicting(&writer, &all) == 0)
+        may_adopt.then(|| excess_with_indexes(&writer, &all) == 0)
     }
 
     /// Sets how long the copying of adopted objects waits for a restart of their server.
@@ -194,9 +194,9 @@ pub(crate) fn excess_of(writer: &Writer, need: &MemoryNeed) -> u64 {
         .saturating_sub(writer.room_for_data(0))
 }
 
-/// Like [`excess_of`], but without evicting sorted indexes, or adopted pages from RAM.
-pub(crate) fn excess_without_evicting(writer: &Writer, remainder: &Remainder) -> u64 {
+/// Like [`excess_of`], but without evicting sorted indexes.
+pub(crate) fn excess_with_indexes(writer: &Writer, remainder: &Remainder) -> u64 {
     let mut need = remainder.need();
     need.off_log += remainder.sorted().min(writer.account().budget()) + writer.indexes.bytes;
-    excess_of(writer, &need).max(writer.excess_over_ram(remainder))
+    excess_of(writer, &need)
 }

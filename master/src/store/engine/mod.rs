@@ -59,7 +59,7 @@ use crate::store::cleaner::Cleaner;
 use snapshot::SnapshotFlags;
 use sweep::Sweep;
 
-pub(crate) use adoption::{excess_of, excess_without_evicting};
+pub(crate) use adoption::{excess_of, excess_with_indexes};
 pub(crate) use copying::{
     copy_adopted, copy_for_scan, copy_if_adopted, settle_adoption, uncopied, uncopied_at,
     without_replaces,

@@ -35,7 +35,7 @@ impl Writer {
     }
 
     /// The bytes of the `remainder` whose copies would push adopted pages out of RAM.
-    pub(super) fn excess_over_ram(&self, remainder: &Remainder) -> u64 {
+    pub(crate) fn excess_over_ram(&self, remainder: &Remainder) -> u64 {
         let Some(ram) = self.ram_for_segments() else { return 0 };
         let room = (ram - ram / SPARE_DIVISOR).saturating_sub(self.live_log_bytes());
         remainder.need().total().saturating_add(remainder.sorted()).saturating_sub(room)
