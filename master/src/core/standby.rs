@@ -26,6 +26,12 @@ impl Master {
         self.control.lock().appointer.restart_grace = grace;
     }
 
+    /// Sets the [planned log](ramkeep_wire::ram::planned_data).
+    pub fn plan_log(&self, bytes: Option<u64>) {
+        self.store.plan_log(bytes);
+        self.control.lock().appointer.avoids_sharing = bytes.is_some();
+    }
+
     /// The next listing of the log, and the server that is or may become the standby. The server
     /// always calls [`Master::handle_follow_reply`] afterwards. A master wants a standby once it has
     /// had `from` bytes of live data.

@@ -5,10 +5,15 @@
 //! rounds. In the first, only servers that stand by for no other master accept. In the second, servers may
 //! stand by for several masters. If both rounds fail, the master waits, and begins again.
 //!
+//! A server with a limit of RAM has room for one followed log. So its master *reviews* the choice from time to time: it
+//! sends its standby a listing of the first round. A standby that follows another master too refuses that listing, but
+//! goes on following. The master then asks the others, and changes to one that stands by for nobody. Say that servers 2
+//! and 3 stand by for each other, and 4 joins. Master 4 must share server 2. Master 3 then changes to server 4.
+//!
 //! # Invariants
 //! 1. One listing is in flight at a time, and each gets exactly one answer, which is `None` if it
 //!    was lost.
-//! 2. A master keeps its standby as long as it can, because a new standby needs a copy of the whole log.
+//! 2. A master keeps a standby that it does not share as long as it can, because a new standby needs a copy of the whole log.
 //! 3. Servers that stand by for nobody are asked first, so that each holds about as many replicas.
 //! 4. After a crash of the standby, the master first waits for that server to restart. The restarted server,
 //!    its *successor*, has a new id, but still has all the replicas.
@@ -33,6 +38,9 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The backoff before a new search. It doubles each time the master loses a standby that has refused or
 /// stopped answering, because each new standby needs replicas moved to it.
 const BACKOFF: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(600) };
+/// The time between two reviews, and between two listings of one review.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+const REVIEW_STEP: Duration = Duration::from_secs(1);
 /// Maximum stored length of a refusal's reason, in characters.
 const MAX_REASON: usize = 200;
 
@@ -70,6 +78,11 @@ pub(crate) struct Appointer {
     backoff: Duration,
     /// Why the last round found no standby.
     obstacle: Option<String>,
+    /// Whether the master reviews its choice.
+    pub(crate) avoids_sharing: bool,
+    next_review: Micros,
+    /// Whether the listing in flight belongs to a review.
+    is_reviewing: bool,
 }
 
 impl Appointer {
@@ -103,7 +116,12 @@ impl Appointer {
                 .any(|entry| entry.server == standby && entry.state == ServerState::Crashed);
             self.crashed = has_crashed.then_some((standby, now + self.restart_grace));
         }
+        self.is_reviewing =
+            self.standby.is_some() && self.avoids_sharing && now >= self.next_review;
         let next = match self.standby {
+            Some((standby, _)) if self.is_reviewing => {
+                self.next_to_review(now, standby, candidates)
+            }
             Some((standby, progress)) => {
                 let has_update = log != self.sent.1 || progress.behind > 0;
                 (has_update || now.since(self.sent.0) >= MAX_LIST_INTERVAL)
@@ -139,6 +157,27 @@ impl Appointer {
         None
     }
 
+    /// The standby is asked first. If it refuses, the others are.
+    fn next_to_review(
+        &mut self,
+        now: Micros,
+        standby: ServerId,
+        all: &[ServerId],
+    ) -> Option<(ServerId, bool)> {
+        let mut unasked = std::iter::once(&standby).chain(all);
+        let next = unasked.find(|server| !self.refused.contains_key(server));
+        self.next_review = now + REVIEW_STEP;
+        if next.is_none() {
+            self.end_review(now);
+        }
+        Some((*next?, false))
+    }
+
+    fn end_review(&mut self, now: Micros) {
+        self.refused.clear();
+        self.next_review = now + REVIEW_INTERVAL;
+    }
+
     fn begin_round(&mut self, may_share: bool) {
         self.refused.clear();
         self.may_share = may_share;
@@ -148,18 +187,25 @@ impl Appointer {
         self.is_in_flight = false;
         let why = match reply {
             Some(FollowReply::Follows(progress)) => {
-                if self.standby.replace((from, progress)).is_none() {
+                let is_new = self.standby() != Some(from);
+                if is_new {
                     tracing::info!(standby = %from, "a standby is appointed");
                 }
+                if is_new || self.is_reviewing {
+                    self.end_review(now);
+                }
+                self.standby = Some((from, progress));
                 self.answered = now;
                 self.obstacle = None;
                 return;
             }
-            None if self.standby.is_some() && now.since(self.answered) < STANDBY_TIMEOUT => return,
+            None if self.standby() == Some(from) && now.since(self.answered) < STANDBY_TIMEOUT => {
+                return;
+            }
             None => "it does not answer".to_owned(),
             Some(FollowReply::Refused(why)) => why.chars().take(MAX_REASON).collect(),
         };
-        if self.standby.take().is_some() {
+        if !self.is_reviewing && self.standby.take().is_some() {
             tracing::warn!(standby = %from, why, "the standby is given up");
             self.begin_round(false);
             self.cooldown_until = now + self.backoff;
@@ -182,6 +228,36 @@ impl Appointer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs a master for 30 s. Returns its standbys, and how often it has sent a listing to another server.
+    fn standbys_among(appointer: &mut Appointer, began: u64, busy: &[u64]) -> (Vec<u64>, usize) {
+        let mut standbys = Vec::new();
+        let mut questions = 0;
+        for now in (began * 10..(began + 30) * 10).map(|tenths| Micros(tenths * 100_000)) {
+            let candidates = [2, 3, 4].map(ServerId);
+            let next =
+                appointer.poll(now, LogOutline::default(), &candidates, &ServerList::default());
+            let Some((to, may_share)) = next else { continue };
+            questions += usize::from(appointer.standby() != Some(to));
+            let reply = match may_share || !busy.contains(&to.0) {
+                true => FollowReply::Follows(FollowProgress::default()),
+                false => FollowReply::Refused("it stands by for 1 already".to_owned()),
+            };
+            appointer.handle_reply(now, to, Some(reply));
+            standbys.push(appointer.standby().map_or(0, |server| server.0));
+        }
+        standbys.dedup();
+        (standbys, questions)
+    }
+
+    #[test]
+    fn a_master_leaves_only_a_shared_standby_and_only_for_a_free_one() {
+        let mut appointer = Appointer { avoids_sharing: true, ..Appointer::default() };
+        assert_eq!(standbys_among(&mut appointer, 0, &[]), (vec![2], 1));
+        assert_eq!(standbys_among(&mut appointer, 30, &[2, 3, 4]).0, [2]);
+        assert_eq!(standbys_among(&mut appointer, 60, &[2, 3]).0, [2, 4]);
+        assert_eq!(standbys_among(&mut appointer, 90, &[]), (vec![4], 0));
+    }
 
     #[test]
     fn a_larger_log_is_listed_less_often() {

@@ -111,8 +111,8 @@ impl FollowedMasters {
     /// The segments of a listing whose replicas the backup should lend.
     ///
     /// # Errors
-    /// The reason why this server does not stand by for that master. If it has followed that master, it
-    /// stops.
+    /// The reason why this server does not stand by for that master. If it lacks the memory, it
+    /// stops following.
     pub(crate) fn wanted(
         &self,
         store: &Store,
@@ -122,8 +122,9 @@ impl FollowedMasters {
         let mut masters = self.masters.lock();
         let others =
             || masters.iter().filter(|(id, _)| **id != master).map(|(_, followed)| followed);
+        // A master that is followed already stays so. This refusal tells it that it shares its standby.
         let limit = if listing.may_share { MAX_FOLLOWED } else { 1 };
-        if !masters.contains_key(&master) && others().count() >= limit {
+        if others().count() >= limit {
             return Err(format!("it stands by for {} already", others().count()));
         }
         let own =

@@ -104,7 +104,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let renew = plane.as_ref().and_then(|plane| plane.master().renew_interval());
         if let Some(plane) = &plane {
             plane.master().set_restart_grace(config.restart_grace);
-            plane.master().store().plan_log(config.planned_log);
+            plane.master().plan_log(config.planned_log);
         }
         let links = OutboundRules {
             backoff: config.reconnect,
