@@ -274,6 +274,7 @@ macro_rules! with_scenarios {
             standbys::safety_a_second_crash_is_recovered_from_both_logs,
             standbys::safety_an_undecided_adoption_is_no_part_of_a_log,
             standbys::safety_a_move_takes_adopted_objects_along,
+            standbys::a_shared_standby_stays_ready_while_its_master_seeks_another,
             standbys::safety_a_snapshot_waits_for_the_end_of_an_adoption,
             standbys::safety_adopted_segments_outlive_unsynced_copies,
             standbys::safety_a_missing_adopted_segment_is_no_power_loss,

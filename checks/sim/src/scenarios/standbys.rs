@@ -5,6 +5,7 @@ use std::time::Duration;
 use ramkeep_backup::PageFailure;
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::segment::entries;
+use ramkeep_wire::standby::StandbyState;
 
 use super::stage::{StandbyPlan, disk, ensure};
 use super::{Played, ScenarioStage};
@@ -283,5 +284,22 @@ pub(super) fn standby_that_copies_is_shown_by_a_new_leader(lines: Lines) -> Play
     let is_shown =
         ended.any(|recovery| recovery.master == crashed && recovery.moments.planned_us.is_some());
     ensure(is_shown, "the new leader names the takeover")?;
+    stage.close()
+}
+
+/// *Two masters share the only standby. One has a limit of RAM, and so keeps asking for a standby of its own.*
+pub(super) fn a_shared_standby_stays_ready_while_its_master_seeks_another(lines: Lines) -> Played {
+    let (mut stage, standby) = ScenarioStage::followed(StandbyPlan::USUAL, lines)?;
+    stage.world.master(stage.master).ok_or("the master runs")?.plan_log(Some(1 << 30));
+    stage.add_master()?;
+    for _ in 0..2_500 {
+        stage.pass(10);
+        let is_ready = matches!(stage.standby_state(), Some(StandbyState::Appointed(_, progress))
+            if progress.readiness.is_some());
+        ensure(is_ready, "the standby stays ready")?;
+    }
+    stage.fail_over(standby)?;
+    stage.resume_copying(standby)?;
+    stage.has_keys(KEYS)?;
     stage.close()
 }

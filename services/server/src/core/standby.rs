@@ -153,7 +153,10 @@ pub(super) fn answer_listing<S: FrameStore>(
     match lend(master, backup, from, &listing) {
         Ok(lent) => master.handle_listing(now, from, listing, lent),
         Err(why) => {
-            master.stop_following(now, from);
+            // Without `may_share`, a followed master only asks whether it shares its standby.
+            if listing.may_share {
+                master.stop_following(now, from);
+            }
             FollowReply::Refused(why)
         }
     }

@@ -83,7 +83,7 @@ impl PowerPlan {
             replica_memory: *rng.choose(&[None, Some(2 * segment), Some(8 * segment)]),
             ram: None,
         };
-        // So little RAM has no room for replicas, so only the lent and the latest ones stay in it.
+        // So little RAM has no room for replicas, so only the adopted and the latest ones stay in it.
         if options.replica_memory.is_none() && run.seed.is_multiple_of(2) {
             options.ram = Some(ServerRam { total: 512 * segment, beyond_bound: 512 * segment });
         }

@@ -54,7 +54,7 @@ impl ScenarioStage {
         Ok(standby)
     }
 
-    fn standby_state(&self) -> Option<StandbyState> {
+    pub(in crate::scenarios) fn standby_state(&self) -> Option<StandbyState> {
         Some(self.world.master(self.master)?.failover_report(true).standby)
     }
 
