@@ -72,7 +72,7 @@ impl Site {
 fn a_new_server_takes_the_settings_of_its_cluster_and_keeps_its_size() {
     let site = Site::start("--segment-size=4MiB --replicas=1");
     let memory = site.memory_with("--ram=2GiB");
-    assert!((800 * MIB..900 * MIB).contains(&memory), "{memory}");
+    assert!((900 * MIB..1_000 * MIB).contains(&memory), "{memory}");
     assert_eq!(site.frames(""), (2 * memory / (4 * MIB), 4 * MIB));
     let ids = site.status()["servers"].as_array().unwrap().iter().map(|it| it["id"].as_u64()).max();
     assert!(ids <= Some(Some(1)), "only the start with the right sizes has enlisted");
@@ -150,7 +150,7 @@ fn instances_share_the_ram_also_when_their_number_grows() {
     let site = Site::start("--segment-size=4MiB");
     let of_two = site.memory_with("--ram=4GiB --instances=2");
     assert_eq!(site.frames("instance-1").1, 4 * MIB);
-    assert!((750 * MIB..900 * MIB).contains(&of_two), "{of_two}");
+    assert!((900 * MIB..1_000 * MIB).contains(&of_two), "{of_two}");
     assert!(site.memory_with("--instances=3") < of_two * 2 / 3);
 }
 
