@@ -53,7 +53,7 @@ impl ServerArgs {
             stored_frames: self.used_geometry().map_or(0, |found| found.frames().into()),
             replica_memory: self.disk.replica_memory,
             is_in_memory: machine::is_in_memory(machine::nearest_existing(&self.data)),
-            may_share_ram: !self.resources.prefault && self.resources.standby_from.0.is_some(),
+            may_share_ram: !self.resources.prefault,
             workers: self.resources.workers.into(),
             listeners: self.listen.len() as u64,
             has_tls: self.credentials.identity()?.has_tls(),
@@ -140,7 +140,11 @@ impl SizedServer<'_> {
             prefault: self.prefaults(),
             scrub_every: args.resources.scrub_every,
             standby_from: args.resources.standby_from.0,
-            planned_log: self.budget.planned_log(&self.shape, &self.sizes),
+            planned_log: args
+                .resources
+                .standby_from
+                .0
+                .and(self.budget.planned_log(&self.shape, &self.sizes)),
             assumed: self.assumed(),
         })
     }

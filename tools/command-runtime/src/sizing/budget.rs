@@ -193,7 +193,9 @@ impl Budget {
             sizes.frames <= shape.stored_frames
                 || self.disk.is_none_or(|disk| shape.frame_bytes(sizes) <= disk)
         };
-        shape.largest(|sizes| sizes.memory <= most && shape.need(sizes) <= ram && fits_disk(sizes))
+        shape.largest(|sizes| {
+            sizes.memory <= most && self.need(shape, sizes) <= ram && fits_disk(sizes)
+        })
     }
 
     /// The complete shape of one instance, and its sizes. Refuses a new directory for which the RAM is too little.
@@ -211,8 +213,14 @@ impl Budget {
         self.check_ram(&shape, &sizes).map(|()| (shape, sizes))
     }
 
+    /// The RAM that these sizes must have. Replicas give way to a `--memory` that is given, or that a directory keeps.
+    fn need(&self, shape: &ServerShape, sizes: &ServerSizes) -> u64 {
+        let is_fixed = self.memory.is_some() || self.kept_memory.is_some();
+        if is_fixed { shape.bound(sizes) } else { shape.need(sizes) }
+    }
+
     fn check_ram(&self, shape: &ServerShape, sizes: &ServerSizes) -> Result<(), Failure> {
-        let need = if self.memory.is_some() { shape.bound(sizes) } else { shape.need(sizes) };
+        let need = self.need(shape, sizes);
         let Some(ram) = self.ram.filter(|ram| need > ram / self.count) else {
             return Ok(());
         };

@@ -52,7 +52,7 @@ pub struct ServerShape {
     pub replica_memory: Option<SizeOrAuto>,
     /// Whether `--data` is in tmpfs.
     pub is_in_memory: bool,
-    /// Whether the server has standbys, and a log that shrinks with its data, as it does without `--prefault`.
+    /// Whether the log takes only the RAM that its data needs, as it does without `--prefault`.
     pub may_share_ram: bool,
     pub workers: u64,
     pub listeners: u64,
