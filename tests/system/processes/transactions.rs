@@ -283,7 +283,9 @@ fn an_operator_forces_a_drop_whose_transactions_cannot_end() {
     };
     eventually("a tablet is down", is_down).unwrap();
 
-    let refused = cluster.run(&["table", "drop", "down", "--deadline=1s"]);
+    // The command asks until its deadline. If that passes while a request is open, it cannot know of the refusal.
+    let mut tries = (0..5).map(|_| cluster.run(&["table", "drop", "down", "--deadline=1s"]));
+    let refused = tries.find(|output| !output.stderr().contains("may or may not")).unwrap();
     refused.assert_failed(4, "is left as it is");
     let waits = cluster.run(&["table", "drop", "doomed", "--deadline=1s"]);
     waits.assert_failed(4, "--accept-torn-transactions");
