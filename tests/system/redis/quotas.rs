@@ -96,11 +96,14 @@ fn a_cache_of_a_few_large_values_takes_every_write() {
     cluster.json(&["table", "quota", "db0", "1MiB"]);
     cluster.json(&["table", "evict", "db0", "all"]);
     let value = "v".repeat(300_000);
-    for at in 0..20 {
+    let mut sizes = Vec::from_iter((0..20).map(|at| {
         assert_eq!(redis.ask(&format!("SET k{at} {value}; EXISTS k{at}")), "+OK; :1");
-    }
-    // A write evicts its own size, which takes two keys if theirs are shorter.
-    assert!([":2", ":3"].contains(&&*redis.ask("DBSIZE")));
+        redis.ask("DBSIZE")[1..].parse::<u8>().unwrap()
+    }));
+    // A write evicts its own size, which takes two keys if theirs are shorter. If the master that it has asked to evict
+    // is slow, it asks another one too. So only most writes leave two or three keys.
+    sizes.sort_unstable();
+    assert!(sizes[5] >= 2 && sizes[19] <= 3, "{sizes:?}");
 }
 
 #[test]
