@@ -88,6 +88,18 @@ fn a_full_cache_keeps_the_room_for_a_takeover_and_little_more() {
 }
 
 #[test]
+fn a_full_cache_stays_within_its_planned_log() {
+    let store = cache(EvictionPolicy::All, None, 40);
+    let planned_data = store.stats().index + (16 << 10);
+    store.keep_room_for_recovery(10);
+    store.plan_log(Some(planned_data / 3 * 4));
+    fill(&store, 0..1_000, None);
+    let stats = store.stats();
+    let taken = stats.live + stats.index;
+    assert!((planned_data / 8 * 7..=planned_data).contains(&taken), "{planned_data}: {stats:?}");
+}
+
+#[test]
 fn a_policy_for_expiring_keys_spares_the_others_and_then_refuses() {
     let store = cache(EvictionPolicy::Expiring, Some(100), 100);
     fill(&store, 0..50, None);

@@ -5,7 +5,7 @@
 //! - It keeps a tenth of its memory free, because a fuller log costs too much cleaning.
 //! - If the cluster can survive a crash, it keeps the room that a recovery needs instead. Among N
 //!   masters, that is about a sixth of the memory for moves, and 1/N of the rest for the crashed
-//!   master's data.
+//!   master's data. It also stays within its planned log, so that its standby has the RAM for it.
 //! - It holds that level until the crashed master's data is copied, so that clients cannot use up
 //!   the room. Old keys are therefore evicted in favour of the recovered ones.
 

@@ -12,6 +12,7 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::eviction::Scarcity;
+use ramkeep_wire::ram::planned_data;
 use ramkeep_wire::standby::max_spreadable_bytes;
 use ramkeep_wire::{TableId, WallTime};
 
@@ -130,7 +131,11 @@ fn excess_of_memory(writer: &Writer) -> u64 {
         masters @ 2.. => {
             // The large objects of a crashed master leave further ends of segments unused.
             let kept = whole / MARGIN_FOR_FAILOVER + writer.unused_ends() / (masters - 1);
-            max_spreadable_bytes(whole.saturating_sub(kept), writer.account().budget(), masters)
+            let budget = writer.account().budget();
+            let planned = writer.account().planned_log.map_or(u64::MAX, planned_data);
+            let margin = planned / MARGIN_FOR_FAILOVER + writer.unused_ends();
+            max_spreadable_bytes(whole.saturating_sub(kept), budget, masters)
+                .min(planned.saturating_sub(margin))
         }
         _ => whole - whole / MEMORY_HEADROOM,
     };
